@@ -75,10 +75,10 @@ async def compose(
     ]
     local.add(*apps)
     loops = [
-        lambda: purge.run_for_ever(authority),
+        lambda: purge.run_forever(authority),
         image_service.worker.run_for_ever,
         block_service.worker.run_for_ever,
-        lambda: stale_exports.run_for_ever(block_service.service),
+        lambda: stale_exports.run_forever(block_service.service),
         compute_service.worker.run_for_ever,
         stack_service.worker.run_for_ever,
         *telemetry.loops,

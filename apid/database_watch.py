@@ -10,7 +10,7 @@ import socket
 import sqlalchemy as sa
 
 from computed.tables.host import host as compute_hosts
-from core.api.app import refusal
+from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.env import Env
@@ -69,7 +69,7 @@ async def wait_for_database(
 
 
 async def _respond_unavailable(_request: Request) -> Response:
-    return refusal(Fault(503, AWAY))
+    return error_response(Fault(503, AWAY))
 
 
 async def record_downtime(database: Database, env: Env) -> None:

@@ -17,20 +17,20 @@ log = logging.getLogger("ringstack.authd")
 EVERY_S = 600.0
 
 
-async def tidy(authority: Service) -> int:
+async def purge_revocations(authority: Service) -> int:
     """Delete obsolete revocations and return the number of deleted rows."""
     before_us = authority.now_us() - REVOCATION_KEPT_US
     async with authority.database.write() as db:
         gone = await revocations.forget_before(db, before_us)
-    authority.revoked.forget_before(before_us)
+    authority.revoked.purge_before(before_us)
     return gone
 
 
-async def run_for_ever(authority: Service) -> None:
+async def run_forever(authority: Service) -> None:
     """Purge periodically. A failure is logged, and the next run tries again."""
     while True:
         await asyncio.sleep(EVERY_S)
         try:
-            await tidy(authority)
+            await purge_revocations(authority)
         except (Unavailable, sa.exc.SQLAlchemyError) as error:
             log.warning("old revocations could not be removed: %s", error)

@@ -39,7 +39,7 @@ class Views:
             return None
         return body
 
-    def keep(self, key: Key, body: bytes, generation: int) -> None:
+    def store(self, key: Key, body: bytes, generation: int) -> None:
         """Cache a body that was read in `generation`, unless a commit has happened since."""
         if generation != self.generation:
             return

@@ -102,13 +102,13 @@ def bare_answers(seconds: float) -> float:
         [sys.executable, "-m", "bench.bare", str(port)], cwd=Path(__file__).parent.parent
     )
     try:
-        return uvloop.run(_ask_bare(port, seconds))
+        return uvloop.run(_load_bare_server(port, seconds))
     finally:
         server.kill()
         server.wait()
 
 
-async def _ask_bare(port: int, seconds: float) -> float:
+async def _load_bare_server(port: int, seconds: float) -> float:
     async with S3Client(f"http://127.0.0.1:{port}", "access", "secret") as client:
         await _answers(client)
         tally = await load.run(

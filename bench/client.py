@@ -1,7 +1,7 @@
 """Lightweight S3 and Swift clients for benchmarking a server on the same machine.
 
 Both have the same methods, so each benchmark is written once: `put`, `get`, `head`, `delete`,
-`list`, `page` (one unparsed listing request), `stream` (a chunked download) and `make_container`.
+`list`, `page` (one unparsed listing request), `stream` (a chunked download) and `create_container`.
 Bodies are bytes or iterators of bytes.
 
 Requests return the Answer for any status, so that errors can be counted. `Answer.expect()` raises
@@ -49,7 +49,7 @@ class Client(Protocol):
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exc: object) -> None: ...
-    async def make_container(self, container: str) -> Answer: ...
+    async def create_container(self, container: str) -> Answer: ...
     async def remove_container(self, container: str) -> Answer: ...
     async def put(
         self,
@@ -121,7 +121,7 @@ class S3Client:
         """Close the connections; the next request opens a new one."""
         self._pool.close()
 
-    async def make_container(self, container: str) -> Answer:
+    async def create_container(self, container: str) -> Answer:
         """Create a bucket."""
         return await self._send("PUT", encode_path(f"/{container}"), b"")
 
@@ -310,7 +310,7 @@ class SwiftClient:
         self._base = storage.path
         self._lines = f" HTTP/1.1\r\nhost: {storage.netloc}\r\nx-auth-token: {token}"
 
-    async def make_container(self, container: str) -> Answer:
+    async def create_container(self, container: str) -> Answer:
         """Create a container."""
         return await self._send("PUT", container, None, b"")
 

@@ -23,7 +23,7 @@ import uvloop
 import networkd.app
 import networkd.rules
 import networkd.service
-from computed.app import make_app, prepare
+from computed.app import create_app, prepare
 from computed.contract import Capacity
 from computed.create import request as create_request
 from computed.create import transaction
@@ -193,7 +193,7 @@ async def lists(service: Service) -> list[float]:
         del request
         return caller
 
-    app, durations_ms = make_app(service, authenticate, "http://cloud:5000"), []
+    app, durations_ms = create_app(service, authenticate, "http://cloud:5000"), []
     for _ in range(LIST_ROUNDS):
         headers = {b"host": b"cloud:5000", b"openstack-api-version": b"compute 2.96"}
         request = Request("GET", "/compute/v2.1/servers/detail", "limit=1000", headers)

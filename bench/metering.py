@@ -29,7 +29,7 @@ from bench import compute
 from bench.connection import Failed
 from bench.figure import GET, KIB, PUT, Case
 from bench.quantile import percentiles_ms
-from bench.target import S3, Target, own_cloud, targets_of
+from bench.target import S3, Target, targets_of, temporary_cloud
 from bench.work import SmallWork
 from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics
@@ -176,7 +176,7 @@ async def measure(
 ) -> None:
     """Run the rounds in order. Each entry of `rounds` is True if telemetry is on."""
     async with target.client:
-        (await target.client.make_container(CONTAINER)).expect()
+        (await target.client.create_container(CONTAINER)).expect()
         comparison = Comparison(target, seconds)
         # Warm up, because the first report costs more than later ones.
         with reporting(installation, hosts):
@@ -202,7 +202,7 @@ def main() -> None:
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory(dir=options.scratch) as directory,
-        own_cloud(Path(directory) / "cloud") as installation,
+        temporary_cloud(Path(directory) / "cloud") as installation,
     ):
         hosts = asyncio.run(fill(installation, options.hosts, options.servers))
         rounds = [number % 4 in {1, 2} for number in range(2 * options.rounds)]

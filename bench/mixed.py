@@ -92,7 +92,7 @@ def install_locust() -> None:
 
 async def fill(client: Client, container: str) -> None:
     """Store every key once, or raise Failed."""
-    (await client.make_container(container)).expect()
+    (await client.create_container(container)).expect()
 
     async def put(number: int) -> Answer:
         return (await client.put(container, key_name(number), key_body(number))).expect()

@@ -108,7 +108,7 @@ class ObjectBench:
 
     async def _run(self) -> list[Figure]:
         for target, container in self._containers.items():
-            (await target.client.make_container(container)).expect()
+            (await target.client.create_container(container)).expect()
         figures: list[Figure] = []
         for size in map(SIZES.__getitem__, self._plan.sizes):
             for connections in CONNECTIONS:

@@ -39,7 +39,7 @@ from ring.policy import Policy
 from ring.settings import Settings
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
-from store.repair.agent import Agent, one_pass
+from store.repair.agent import Agent, run_repair_pass
 from store.repair.plan import piece_work, range_work
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
@@ -59,7 +59,7 @@ CLIENT_S = 8.0
 RANGES = 1000  # Number of index ranges that the registers are spread over.
 
 
-def make_epoch(root: Path) -> Epoch:
+def build_epoch(root: Path) -> Epoch:
     """Build a ring with one device per node."""
     devices = tuple(
         RingDevice(n, f"d{n}", 1, 1, f"n{n}", f"unix:{root}/o{n}.sock", f"/d{n}", 1.0)
@@ -78,7 +78,7 @@ def open_device(root: Path, number: int) -> Device:
 
 async def serve(root: Path, number: int) -> None:
     """Run one storage process."""
-    placement = Placement(make_epoch(root), lambda _: None)
+    placement = Placement(build_epoch(root), lambda _: None)
     server = ObjectServer(RealEnv(), KEY, {number: open_device(root, number)}, placement)
     await server.frames.listen(f"unix:{root}/o{number}.sock")
     while True:
@@ -113,13 +113,13 @@ class Storage:
 async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
     """Store stripes under one policy, wipe device 0, and measure its rebuild."""
     storage = Storage(root)
-    cluster = Cluster(RealEnv(), make_epoch(root), KEY)
+    cluster = Cluster(RealEnv(), build_epoch(root), KEY)
     try:
         await load(root, storage, cluster, policy, mib)
         await lose(root, storage, cluster)
         store = ClusterStore(cluster)
         began = time.perf_counter()
-        done = await one_pass(cluster, store, Throttle(1e15), {0})
+        done = await run_repair_pass(cluster, store, Throttle(1e15), {0})
         seconds = time.perf_counter() - began
         assert done.complete
         assert not done.put_off
@@ -173,7 +173,7 @@ def clear(root: Path, storage: Storage, cluster: Cluster) -> None:
 
 async def client(root: Path, seconds: float) -> None:
     """Write and read 64 KiB blobs at a steady rate, and print the latencies."""
-    cluster = Cluster(RealEnv(), make_epoch(root), KEY)
+    cluster = Cluster(RealEnv(), build_epoch(root), KEY)
     cluster.start()
     assert await cluster.wait_up(20)
     store = ClusterStore(cluster)
@@ -212,7 +212,7 @@ async def run_client(root: Path, seconds: float) -> dict[str, float]:
 async def beside_clients(root: Path, mib: int) -> dict[str, object]:
     """Measure client latency alone and during a rebuild that yields to clients."""
     storage = Storage(root)
-    cluster = Cluster(RealEnv(), make_epoch(root), KEY, background=True)
+    cluster = Cluster(RealEnv(), build_epoch(root), KEY, background=True)
     try:
         await load(root, storage, cluster, POLICIES[0], mib)
         quiet = await run_client(root, CLIENT_S)
@@ -223,7 +223,7 @@ async def beside_clients(root: Path, mib: int) -> dict[str, object]:
         running = asyncio.create_task(run_client(root, CLIENT_S))
         await asyncio.sleep(1.5)
         began = time.perf_counter()
-        repairing = asyncio.create_task(one_pass(cluster, store, agent.pace, {0}))
+        repairing = asyncio.create_task(run_repair_pass(cluster, store, agent.pace, {0}))
         busy = await running
         copied = agent.pace.spent_bytes / MIB
         seconds = time.perf_counter() - began
@@ -236,7 +236,7 @@ async def beside_clients(root: Path, mib: int) -> dict[str, object]:
 
 async def compare(root: Path, count: int) -> dict[str, float]:
     """Measure how long it takes to verify that two devices have identical registers."""
-    epoch = make_epoch(root)
+    epoch = build_epoch(root)
     servers = []
     loading_s = time.perf_counter()
     for number in range(NODES):

@@ -126,7 +126,7 @@ def target_of_endpoint(endpoint: str, pids: list[int], variables: Mapping[str, s
 
 
 @contextmanager
-def own_cloud(directory: Path) -> Iterator[Installation]:
+def temporary_cloud(directory: Path) -> Iterator[Installation]:
     """Run a four-device cloud in `directory`, and delete it on exit.
 
     Raises:

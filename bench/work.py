@@ -147,7 +147,7 @@ class ListingWork:
 
     async def prepare(self) -> None:
         """Create and fill the container, or raise Failed."""
-        (await self._client.make_container(self._container)).expect()
+        (await self._client.create_container(self._container)).expect()
         if self._target.fill_listing is not None:
             self._target.fill_listing(self._container, len(self._names))
         else:
@@ -230,7 +230,7 @@ class StreamWork:
 
     async def prepare(self) -> None:
         """Create the container, or raise Failed."""
-        (await self._client.make_container(self._container)).expect()
+        (await self._client.create_container(self._container)).expect()
 
     async def round(self, case: Case, seconds: float) -> Tally:
         """Transfer the object once, ignoring the time limit."""

@@ -50,10 +50,12 @@ async def allowed(
 
 def visible(context: RequestContext, row: Row) -> bool:
     """Return True if the caller is in the row's project or is an administrator."""
-    return row["project_id"] == context.identity.project_id or context.may("context_is_admin")
+    return row["project_id"] == context.identity.project_id or context.is_allowed(
+        "context_is_admin"
+    )
 
 
-def named_project(context: RequestContext) -> str:
+def target_project_id(context: RequestContext) -> str:
     """Return the project ID in the path (`target_id`), or raise a 400 Fault."""
     project_id = context.variables["target_id"]
     if not PROJECT.fullmatch(project_id):
@@ -61,7 +63,7 @@ def named_project(context: RequestContext) -> str:
     return project_id
 
 
-def own_project(context: RequestContext) -> str:
+def caller_project_id(context: RequestContext) -> str:
     """Return the project for a new resource, or raise a 400 Fault if the token has none."""
     if not context.identity.project_id:
         raise Fault(400, "Malformed request url: the token has no project.")

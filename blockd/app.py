@@ -7,7 +7,7 @@ from functools import partial
 from blockd.api.discovery import Discovery
 from blockd.api.resources import RESOURCES
 from blockd.db import groups, volume_types
-from blockd.fault import refusal
+from blockd.fault import error_response
 from blockd.jobs import uploads
 from blockd.migrations import SCHEMA
 from blockd.service import Service
@@ -20,7 +20,7 @@ from core.http.server import Request, Response
 from core.sql.callbacks import Event
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
+__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "worker_of"]
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})
@@ -55,11 +55,11 @@ class BlockApp(App):
 
     async def handle(self, request: Request) -> Response:
         if request.path.endswith("/") and request.path not in ROOTS:
-            return refusal(Fault(404, "The resource could not be found."))
+            return error_response(Fault(404, "The resource could not be found."))
         return await super().handle(request)
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Block Storage API application for a service.
 
     `address` (`http://host:port`) is the base URL used when a request does not supply one.
@@ -71,5 +71,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal, MICROVERSIONS),
+        dialect=ApiConventions(error_response, MICROVERSIONS),
     )

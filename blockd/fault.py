@@ -25,7 +25,7 @@ NAMES = {
 }
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Convert a Fault to an HTTP response."""
     detail: dict[str, object] = {"code": fault.status, "message": fault.message}
     if fault.status in {413, 429}:

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from blockd.access import about, allowed, own_project, visible
+from blockd.access import about, allowed, caller_project_id, visible
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
@@ -118,7 +118,7 @@ class VolumeAPI:
         }
         with refusals():
             target = {
-                "project_id": own_project(block_context),
+                "project_id": caller_project_id(block_context),
                 "user_id": block_context.identity.user_id,
             }
             block_context.allow(of=target)
@@ -135,7 +135,7 @@ class VolumeAPI:
 
         A volume that is only busy is deleted when it becomes idle.
         """
-        await delete_volume.let_go(db, self._service, context, volume_id)
+        await delete_volume.delete_if_unreferenced(db, self._service, context, volume_id)
 
     async def extend(
         self, db: Connection, context: RequestContext, volume_id: str, size_gb: int
@@ -357,7 +357,7 @@ class VolumeAPI:
                 db, self._service, block_context, row, image_id, reserved=True, unmarked=True
             )
 
-    async def give_up_reimage(
+    async def cancel_reimage(
         self, db: Connection, context: RequestContext, contents_id: str
     ) -> None:
         """Cancel the reimage that returned `contents_id`, unless it has completed."""

@@ -10,4 +10,4 @@ from core.jobs.worker import Worker
 
 def worker_of(service: Service) -> Worker[Service]:
     """Create the block storage job worker for this process."""
-    return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.forget_before)
+    return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.purge_expired)

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from core.api.client import Client, Reply
 from core.auth.identity import Identity
-from core.auth.identity_address import identity_place
+from core.auth.identity_address import locate_identity_service
 from core.auth.keyring import Keyring
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.errors import Conflict, NotFound, Refused, Unavailable
@@ -42,7 +42,7 @@ class OpenStack:
         # Never send administrator tokens to another machine unencrypted.
         self._client: Client | ServiceLink = (
             Client(near_url(config, config.api_port))
-            if identity_place(installation, config).here
+            if locate_identity_service(installation, config).here
             else ServiceLink.to_api(RealEnv(), installation)
         )
         self.token = ""

@@ -40,10 +40,10 @@ def credentials_of(installation: Installation) -> Credentials:
     """
     if installation.supervisor_pid() is None:
         return Credentials(installation.secrets())
-    return asyncio.run(_ask(installation))
+    return asyncio.run(_fetch_credentials(installation))
 
 
-async def _ask(installation: Installation) -> Credentials:
+async def _fetch_credentials(installation: Installation) -> Credentials:
     secrets = installation.secrets()
     cloud = OpenStack(installation)
     try:

@@ -20,7 +20,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 def data_option(command: Command) -> Command:
     """Add `--data DIR` to a command that uses the cloud's files and daemons."""
-    return _data_option(command, _own_data)
+    return _data_option(command, _accessible_data)
 
 
 def credentials_option(command: Command) -> Command:
@@ -55,7 +55,7 @@ def _data(context: click.Context, _option: click.Parameter, value: Path) -> Path
     return data
 
 
-def _own_data(context: click.Context, option: click.Parameter, value: Path) -> Path:
+def _accessible_data(context: click.Context, option: click.Parameter, value: Path) -> Path:
     data = _data(context, option, value)
     check_ours(Installation(data))
     return data

@@ -34,7 +34,7 @@ def hand_over(installation: Installation) -> None:
         with contextlib.suppress(FileNotFoundError):
             owner = directory.stat()
             if owner.st_uid:
-                _give(directory, owner.st_uid, owner.st_gid)
+                _chown_tree(directory, owner.st_uid, owner.st_gid)
 
 
 def hand_over_after(data: Path) -> None:
@@ -47,7 +47,7 @@ def hand_over_after(data: Path) -> None:
         hand_over(installation)
 
 
-def _give(directory: Path, user: int, group: int) -> None:
+def _chown_tree(directory: Path, user: int, group: int) -> None:
     for _, directories, files, parent in os.fwalk(directory):
         for name in (*directories, *files):
             # The file was deleted, or is a volume's device.

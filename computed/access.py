@@ -22,7 +22,7 @@ def policy_target(row: Row) -> dict[str, str]:
 
 def is_admin(call: ApiRequest) -> bool:
     """Return True if the caller is an administrator."""
-    return call.may("context_is_admin")
+    return call.is_allowed("context_is_admin")
 
 
 def visible(call: ApiRequest, row: Row) -> bool:

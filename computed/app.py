@@ -16,7 +16,7 @@ from core.api.route import Route, RouteTable
 from core.http.server import Request, Response
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
+__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "worker_of"]
 
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
@@ -64,7 +64,7 @@ class ComputeApp(App):
         return response
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Compute API application for a service.
 
     `address` (`http://host:port`) is the base URL used when a request does not indicate one.

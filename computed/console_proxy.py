@@ -73,7 +73,7 @@ class ConsoleProxy:
         try:
             if not websocket.is_offered(request):
                 return _answer(200, *file_of(path))
-            if is_own_page(request):
+            if is_same_origin(request):
                 talk = partial(self._join, path, token_of(request))
                 return websocket.WebSocketUpgrade(talk, "binary")
         except NotFound as error:
@@ -94,8 +94,8 @@ class ConsoleProxy:
             self._check(identity)
             daemons = self._service.daemons
             async with daemons.console(row["host"], row["server_id"], kind) as line:
-                await _until_one_ends(
-                    _show(client, line), _tell(client, line), self._watch(identity)
+                await _run_until_first_completes(
+                    _show(client, line), _relay_input(client, line), self._watch(identity)
                 )
         except RingstackError as error:
             log.info("a console ends: %s", error.message)
@@ -121,12 +121,12 @@ async def _show(client: WebSocket, line: ConsoleLine) -> None:
             await client.send(data)
 
 
-async def _tell(client: WebSocket, line: ConsoleLine) -> None:
+async def _relay_input(client: WebSocket, line: ConsoleLine) -> None:
     async for data in client:
         await line.write(data)
 
 
-async def _until_one_ends(*coroutines: Coroutine[None, None, None]) -> None:
+async def _run_until_first_completes(*coroutines: Coroutine[None, None, None]) -> None:
     """Run coroutines concurrently until one finishes, and propagate its exception."""
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:
@@ -139,7 +139,7 @@ async def _until_one_ends(*coroutines: Coroutine[None, None, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def is_own_page(request: Request) -> bool:
+def is_same_origin(request: Request) -> bool:
     """Return True if the `Origin` header matches this host and port, or is absent.
 
     Non-browser clients send no `Origin`.

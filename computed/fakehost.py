@@ -21,7 +21,7 @@ from typing import Any
 from computed.agent.api_client import LinkedApi
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, Orders
-from computed.agent.meters import measure_for_ever, open_meters
+from computed.agent.meters import measure_forever, open_meters
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
 from core.errors import NotFound, Refused, RingstackError
@@ -62,7 +62,7 @@ async def serve(options: argparse.Namespace) -> None:
         meters = partial(
             open_meters, env, host_name, read_statistics, link, meters_path, installation
         )
-        loops.append(measure_for_ever(meters))
+        loops.append(measure_forever(meters))
     tasks = [asyncio.create_task(loop) for loop in loops]
     daemon.report_ready({})
     await daemon.while_running(asyncio.create_task(daemon.wait_for_signal(asyncio.Event())), tasks)

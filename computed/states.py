@@ -137,7 +137,9 @@ def states_of(status: str) -> list[str]:
     return [state for state, words in STATUSES.items() if normalized in words.values()]
 
 
-def refusal_of(action: str, vm_state: str, task_state: str | None, server_id: str) -> Fault | None:
+def action_conflict(
+    action: str, vm_state: str, task_state: str | None, server_id: str
+) -> Fault | None:
     """Return a 409 fault if the current state forbids an action, otherwise None."""
     entry = ACTIONS[action]
     action_name = {"reboot_hard": "reboot", "detach_interface": "detach_interface"}.get(

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from computed.db import servers
 from computed.db.servers import DISKS, ActionStart, notify_host
-from computed.jobs.devices import ports_of, shown_addresses
+from computed.jobs.devices import address_entries, ports_of
 from computed.service import Service
 from core.api.fault import conflict
 from core.sql import rows
@@ -25,7 +25,7 @@ def subscribe(service: Service, callbacks: Callbacks) -> None:
     for event in (Event.AFTER_UPDATE, Event.AFTER_DELETE):
         callbacks.subscribe(partial(ports_changed, service), "port", event)
     callbacks.subscribe(partial(volumes_extended, service), "volume", Event.AFTER_UPDATE)
-    callbacks.subscribe(keep_attached, "attachment", Event.BEFORE_DELETE)
+    callbacks.subscribe(reject_delete_in_use, "attachment", Event.BEFORE_DELETE)
 
 
 async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str]) -> None:
@@ -33,7 +33,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
 
     An interface whose port is gone is deleted and removed from the guest.
     """
-    if service.env.quirk("ports-not-heard"):
+    if service.env.mutant_enabled("ports-not-heard"):
         return
     nics = servers.NICS
     nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
@@ -47,7 +47,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
         if port is None:
             await rows.delete(db, nics, nics.c.id == nic["id"])
         else:
-            await rows.update(db, nics, nic["id"], {"addresses": shown_addresses(port)})
+            await rows.update(db, nics, nic["id"], {"addresses": address_entries(port)})
 
 
 async def volumes_extended(service: Service, db: Connection, volume_ids: Sequence[str]) -> None:
@@ -71,7 +71,7 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
         after_commit(db, "compute", service.wake)
 
 
-async def keep_attached(db: Connection, attachment_ids: Sequence[str]) -> None:
+async def reject_delete_in_use(db: Connection, attachment_ids: Sequence[str]) -> None:
     """Raise Fault 409 if a server uses an attachment that is about to be deleted.
 
     Such a volume must be detached through the Compute API (CVE-2023-2088).

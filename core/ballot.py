@@ -23,7 +23,7 @@ _PROPOSER = 13  # Byte offset of the proposer field.
 _ALL = b"\xff\xff\xff"
 
 
-def make_ballot(stage: int, clock_us: int, proposer: int, config: int = 0) -> bytes:
+def pack_ballot(stage: int, clock_us: int, proposer: int, config: int = 0) -> bytes:
     """Pack the fields of a ballot into 16 bytes."""
     return ((((config << 24 | stage) << 56) | clock_us) << 24 | proposer).to_bytes(16, "big")
 
@@ -99,4 +99,4 @@ class HybridClock:
 
     def ballot(self, stage: int, config: int = 0) -> bytes:
         """Return a new ballot above all earlier ones with this config and stage."""
-        return make_ballot(stage, self.tick(), self.proposer, config)
+        return pack_ballot(stage, self.tick(), self.proposer, config)

@@ -21,7 +21,7 @@ T = TypeVar("T")
 _LINES: WeakKeyDictionary[asyncio.AbstractEventLoop, FairLock] = WeakKeyDictionary()
 
 
-async def give_way() -> None:
+async def yield_to_others() -> None:
     """Yield to the event loop, queueing fairly with other long computations."""
     line = _LINES.setdefault(asyncio.get_running_loop(), FairLock())
     async with line:
@@ -33,4 +33,4 @@ async def in_turns(items: Iterable[T], at_once: int) -> AsyncIterator[T]:
     for number, item in enumerate(items, 1):
         yield item
         if number % at_once == 0:
-            await give_way()
+            await yield_to_others()

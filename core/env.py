@@ -233,7 +233,7 @@ class Env(Protocol):
         """
         ...
 
-    def step_aside(self) -> None:
+    def yield_cpu(self) -> None:
         """Yield the CPU, so that the process that was just sent a message can handle it."""
         ...
 
@@ -249,7 +249,7 @@ class Env(Protocol):
         """Map another process's shared memory, or return None if it is inaccessible."""
         ...
 
-    def quirk(self, name: str) -> bool:
+    def mutant_enabled(self, name: str) -> bool:
         """Return True if the named rule is disabled to prove that the simulator notices.
 
         This is always False in production.

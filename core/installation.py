@@ -94,15 +94,15 @@ def host_of(config: Config) -> str:
 
 def api_url(config: Config) -> str:
     """Return the public URL of this machine's APIs."""
-    return config.public_url or _own_url(config, config.api_port)
+    return config.public_url or _direct_url(config, config.api_port)
 
 
 def object_url(config: Config) -> str:
     """Return the public URL of the object store."""
-    return config.public_object_url or _own_url(config, config.object_port)
+    return config.public_object_url or _direct_url(config, config.object_port)
 
 
-def _own_url(config: Config, port: int) -> str:
+def _direct_url(config: Config, port: int) -> str:
     return f"{'https' if config.certificate else 'http'}://{host_of(config)}:{port}"
 
 

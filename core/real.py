@@ -165,7 +165,7 @@ class RealEnv:
         async with self._turns[pool]:
             return await asyncio.get_running_loop().run_in_executor(pool, function)
 
-    def step_aside(self) -> None:
+    def yield_cpu(self) -> None:
         """Yield the CPU to any runnable process, which is nearly free if there is none."""
         os.sched_yield()
 
@@ -187,7 +187,7 @@ class RealEnv:
         """Map another process's memory, provided that the handle has its token."""
         return open_memory(handle)
 
-    def quirk(self, name: str) -> bool:
+    def mutant_enabled(self, name: str) -> bool:
         """Return False, because production never disables a rule."""
         del name
         return False
@@ -416,7 +416,7 @@ class RealFile:
         except OSError as error:
             # A small write may be a deletion that frees space.
             small = total < STREAMING_BYTES_MIN
-            if error.errno not in NO_ROOM or not small or not self._ballast.give():
+            if error.errno not in NO_ROOM or not small or not self._ballast.release():
                 raise
             self._write(buffers, offset, total)
         os.fdatasync(self._fd)
@@ -570,7 +570,7 @@ class RealDisk:
         try:
             write_durably(self.root / path, data)
         except OSError as error:
-            if error.errno not in NO_ROOM or not self._ballast.give():
+            if error.errno not in NO_ROOM or not self._ballast.release():
                 raise
             write_durably(self.root / path, data)
 

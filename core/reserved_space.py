@@ -39,9 +39,9 @@ class Ballast:
         if self.size < BYTES:
             self._fill()
         if self.size and _free_bytes(self._path.parent) < LEFT_BYTES:
-            self.give()
+            self.release()
 
-    def give(self) -> bool:
+    def release(self) -> bool:
         """Release one step of ballast; return False if none is left."""
         if not self.size:
             return False

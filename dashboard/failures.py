@@ -42,7 +42,7 @@ async def _failed_servers(visit: PageRequest) -> list[Failure]:
 
 async def _failed_volumes(visit: PageRequest) -> list[Failure]:
     # Cinder filters by one status only, and has several error statuses.
-    body = await volumes.ask(visit, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
+    body = await volumes.call_api(visit, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
     return [
         Failure(
             f"Volume {volume['name'] or volume['id']} has failed",
@@ -55,7 +55,7 @@ async def _failed_volumes(visit: PageRequest) -> list[Failure]:
 
 
 async def _failed_stacks(visit: PageRequest) -> list[Failure]:
-    body = await stacks.ask(visit, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
+    body = await stacks.call_api(visit, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
     return [
         Failure(
             f"Stack {stack['stack_name']} has failed",

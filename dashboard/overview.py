@@ -14,7 +14,7 @@ from core.errors import RingstackError
 from core.http.message import Response
 from dashboard import failures
 from dashboard.charts import ring_chart
-from dashboard.pages.admin.common import AWAY, STATES, absent, ask, headline
+from dashboard.pages.admin.common import AWAY, STATES, absent, call_api, headline
 from dashboard.render import show, size
 from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status
 
@@ -94,7 +94,7 @@ async def overview(visit: PageRequest) -> Response:
         tried("buckets", lambda: visit.objects("HEAD")),
         tried("servers", lambda: _limits(visit, "The compute service", "/compute/v2.1/limits")),
         tried("volumes", lambda: _limits(visit, "The volume service", "/volume/v3/limits")),
-        tried("ring", lambda: ask(visit, "GET", f"/health?slices={SLICES}"))
+        tried("ring", lambda: call_api(visit, "GET", f"/health?slices={SLICES}"))
         if is_admin
         else nothing(),
         failure_lists,

@@ -16,7 +16,7 @@ from core.api.client import Client
 from core.env import Env
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.http.message import Body, Request, Response
-from core.rpc.service_server import whole
+from core.rpc.service_server import read_response_body
 from dashboard.login_links import LoginLinks
 from dashboard.session import Session
 
@@ -156,7 +156,7 @@ class PageRequest:
                 request.body.feed(data)
             request.body.finish()
         response = await self.site.apis(request)
-        text = await whole(response)
+        text = await read_response_body(response)
         response_headers = {name.lower(): value for name, value in response.headers}
         return Reply(response.status, response_headers, msgspec.json.decode(text) if text else None)
 

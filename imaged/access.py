@@ -21,15 +21,15 @@ from imaged.service import Service
 
 def is_admin(context: RequestContext) -> bool:
     """Return True if the caller is an administrator."""
-    return context.may("context_is_admin")
+    return context.is_allowed("context_is_admin")
 
 
 def sees_everything(context: RequestContext) -> bool:
     """Return True for administrators and services, which see all projects' images."""
-    return is_admin(context) or context.may("service_api")
+    return is_admin(context) or context.is_allowed("service_api")
 
 
-async def seen(context: RequestContext, db: Connection) -> VisibleImage:
+async def find_visible_image(context: RequestContext, db: Connection) -> VisibleImage:
     """Return the image named in the path, or raise Fault 404 if it is not visible."""
     context.absence_is_open = True
     image_id = context.variables["image_id"]
@@ -44,9 +44,9 @@ def allow(context: RequestContext, image: VisibleImage, rule: str | None = None)
     """
     about = sight.target(image.row, context.identity, member=image.member)
     name = rule or context.rule
-    if not context.may(name, about):
+    if not context.is_allowed(name, about):
         context.absence_is_open = True
-        if name == "get_image" or not context.may("get_image", about):
+        if name == "get_image" or not context.is_allowed("get_image", about):
             raise images.absent(image.row["id"])
         raise forbidden(f"You are not authorized to complete {name} action.")
     context.allow(name, about)
@@ -54,14 +54,14 @@ def allow(context: RequestContext, image: VisibleImage, rule: str | None = None)
 
 def may(context: RequestContext, image: VisibleImage, rule: str) -> bool:
     """Return True if the caller passes a policy rule on an image."""
-    return context.may(rule, sight.target(image.row, context.identity, member=image.member))
+    return context.is_allowed(rule, sight.target(image.row, context.identity, member=image.member))
 
 
 async def open_image(
     context: RequestContext, db: Connection, rule: str | None = None
 ) -> VisibleImage:
     """Return the image in the path after enforcing a rule; raise Fault 403 or 404."""
-    image = await seen(context, db)
+    image = await find_visible_image(context, db)
     allow(context, image, rule)
     return image
 
@@ -81,7 +81,7 @@ def check_visibility(context: RequestContext, row: Row, visibility: Any, *, memb
     """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
     about = sight.target({**row, "visibility": visibility}, context.identity, member=member)
-    if rule is not None and not context.may(rule, about):
+    if rule is not None and not context.is_allowed(rule, about):
         raise forbidden(f"You are not authorized to complete {rule} action.")
 
 

@@ -118,7 +118,7 @@ def refuse(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def make_service(library: Library, authenticate: Authenticate, address: str) -> Service:
+def create_service(library: Library, authenticate: Authenticate, address: str) -> Service:
     """Build the API application and its worker.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.

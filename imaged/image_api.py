@@ -69,14 +69,14 @@ class ImageAPI:
         with refusals():
             visible_image = await self._find(db, image_context, image)
             access.allow(image_context, visible_image)
-        return self._shown(image_context, visible_image.row)
+        return self._to_image(image_context, visible_image.row)
 
     async def _find(self, db: Connection, context: RequestContext, image: str) -> VisibleImage:
         everything = access.sees_everything(context)
         if re.fullmatch(UUID, image):
             # Never treat a UUID as a name: any user could name an image after a deleted image's ID.
             return await images.find(db, context.identity, image.lower(), everything=everything)
-        matches = await images.named(db, context.identity, image, everything=everything)
+        matches = await images.find_by_name(db, context.identity, image, everything=everything)
         if len(matches) > 1:
             raise Conflict(
                 "Ambiguous", f"Multiple matches found for '{image[:80]}', use an ID instead."
@@ -85,7 +85,7 @@ class ImageAPI:
             raise images.absent(image[:80])
         return matches[0]
 
-    def _shown(self, context: RequestContext, row: Row) -> Image:
+    def _to_image(self, context: RequestContext, row: Row) -> Image:
         readable = {
             name: value
             for name, value in row["properties"].items()
@@ -118,7 +118,7 @@ class ImageAPI:
             row = await registry.create(db, self._library, image_context, attributes)
             if size_gb:
                 await limits.check(db, image_context, row["owner"], {quota.SIZE: size_gb * 1024})
-        return self._shown(image_context, row)
+        return self._to_image(image_context, row)
 
     async def fill(self, db: Connection, image_id: str, location: Location) -> None:
         """Start filling a queued image from a snapshot, without copying the data.
@@ -177,7 +177,7 @@ class ImageAPI:
             with refusals():
                 await registry.delete(db, self._library, row)
 
-    async def give_up(self, db: Connection, image_id: str) -> None:
+    async def delete_if_incomplete(self, db: Connection, image_id: str) -> None:
         """Delete a service-created image unless it has its data or is already deleted.
 
         A completed image belongs to its user, and the user may see it complete before the creating

@@ -33,10 +33,10 @@ async def check(
 ) -> None:
     """Raise Fault 413 if the additional usage exceeds a quota. Services are exempt."""
     if not is_service(context.identity):
-        await check_room(db, owner, requested)
+        await check_quota(db, owner, requested)
 
 
-async def check_room(db: Connection, owner: str | None, requested: Mapping[str, int]) -> None:
+async def check_quota(db: Connection, owner: str | None, requested: Mapping[str, int]) -> None:
     """Raise Fault 413 if the additional usage exceeds a quota, for any caller.
 
     Jobs use this because they have no request context.

@@ -60,7 +60,7 @@ class ListQuery(NamedTuple):
     owner: str | None  # Also among the tests, but worth filtering in SQL.
 
 
-def wanted(query: Query) -> ListQuery:
+def parse_list_query(query: Query) -> ListQuery:
     """Parse and validate a list request's query, or raise Fault 400."""
     visibility = query.get("visibility")
     if visibility and visibility not in {*VISIBILITIES, "all"}:

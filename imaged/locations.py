@@ -125,7 +125,7 @@ async def adopt(library: Service, job: Row) -> Finish:
         if now is None:
             return
         try:  # The size starts to count now, and other images may have used up the quota.
-            await limits.check_room(db, now["owner"], {quota.SIZE: quota.mib(size)})
+            await limits.check_quota(db, now["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
             await on_adopt_failure(library, db, job, fault.message)
             return
@@ -225,7 +225,7 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
     return None
 
 
-def shown(row: Row) -> list[dict[str, Any]]:
+def render_locations(row: Row) -> list[dict[str, Any]]:
     """Return an active image's locations; `form` is the disk format of each.
 
     An image in any other status has none.

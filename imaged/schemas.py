@@ -160,7 +160,7 @@ COLLECTION_LINKS = [
 ]
 
 
-def whole(name: str, properties: Schema, **more: Any) -> Schema:
+def closed_schema(name: str, properties: Schema, **more: Any) -> Schema:
     """Return a schema document that forbids additional properties."""
     return {"name": name, "properties": properties, "additionalProperties": False, **more}
 
@@ -190,12 +190,12 @@ def image() -> Schema:
 
 def documents() -> dict[str, Schema]:
     """Return the image, member and task schemas by their path below `/v2/schemas`."""
-    member, task = whole("member", MEMBER), whole("task", TASK)
+    member, task = closed_schema("member", MEMBER), closed_schema("task", TASK)
     return {
         "image": image(),
         "images": collection("images", image()),
         "member": member,
         "members": collection("members", member),
         "task": task,
-        "tasks": collection("tasks", whole("task", TASK_STUB)),
+        "tasks": collection("tasks", closed_schema("task", TASK_STUB)),
     }

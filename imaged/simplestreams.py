@@ -84,14 +84,14 @@ def disks(products: dict[str, Any], pattern: str = "*") -> list[Disk]:
     raw_products = products.get("products")
     products_by_name: dict[str, Any] = raw_products if isinstance(raw_products, dict) else {}
     for name, product in sorted(products_by_name.items(), key=lambda pair: pair[0]):
-        if isinstance(product, dict) and _fits(name, product, pattern):
+        if isinstance(product, dict) and _matches(name, product, pattern):
             disk = _newest(name, product)
             if disk is not None:
                 matches.append(disk)
     return matches
 
 
-def _fits(name: str, product: dict[str, Any], pattern: str) -> bool:
+def _matches(name: str, product: dict[str, Any], pattern: str) -> bool:
     aliases = product.get("aliases")
     names = [name, *(aliases.split(",") if isinstance(aliases, str) else ())]
     return any(fnmatchcase(candidate, pattern) for candidate in names)

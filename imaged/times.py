@@ -9,7 +9,7 @@ from core.api.fault import bad_request
 SECOND_US = 1_000_000
 
 
-def shown(time_us: int) -> str:
+def format_time(time_us: int) -> str:
     """Format a timestamp like `2026-11-22T17:13:06Z`."""
     moment = datetime.fromtimestamp(time_us // SECOND_US, UTC)
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

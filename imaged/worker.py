@@ -26,7 +26,7 @@ def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
     """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
-        library, job_queue.JOBS, handlers, tidy=tasks.forget_expired, side_by_side=SIDE_BY_SIDE
+        library, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=SIDE_BY_SIDE
     )
     contents = Contents(library)
     uploader = Uploader(library, contents, worker)

@@ -58,7 +58,7 @@ class Measures(Protocol):
         """Delete all points of deleted metrics, or raise Unavailable."""
         ...
 
-    async def keep_signed(self, batch: SignedBatch) -> None:
+    async def store_signed(self, batch: SignedBatch) -> None:
         """Store a signed batch for later verification.
 
         The call is idempotent, and raises Unavailable or Full on failure.

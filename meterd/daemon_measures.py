@@ -41,16 +41,16 @@ class DaemonMeasures:
 
     async def write(self, batch: Batch) -> None:
         for body in wire.bodies(batch):
-            await self._ask(wire.WRITE, body)
+            await self._call(wire.WRITE, body)
 
     async def forget(self, metric_ids: Sequence[str]) -> None:
-        await self._ask(wire.FORGET, wire.encode(list(metric_ids)))
+        await self._call(wire.FORGET, wire.encode(list(metric_ids)))
 
-    async def keep_signed(self, batch: SignedBatch) -> None:
-        await self._ask(wire.KEEP_SIGNED, wire.encode(batch))
+    async def store_signed(self, batch: SignedBatch) -> None:
+        await self._call(wire.KEEP_SIGNED, wire.encode(batch))
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
-        ids: list[str] = await self._ask(wire.METRIC_IDS, wire.encode(wire.Page(after, limit)))
+        ids: list[str] = await self._call(wire.METRIC_IDS, wire.encode(wire.Page(after, limit)))
         return ids
 
     async def calculate(self, name: str, request: Any) -> Any:
@@ -63,7 +63,7 @@ class DaemonMeasures:
         project_slots = self._places.setdefault(requester, asyncio.Semaphore(OWN_MAX))
         await self._connect()
         await project_slots.acquire()
-        call_task = asyncio.create_task(self._ask(wire.CALCULATE, body))
+        call_task = asyncio.create_task(self._call(wire.CALCULATE, body))
         self._answers.add(call_task)
 
         def ended(_: object) -> None:
@@ -84,7 +84,7 @@ class DaemonMeasures:
         if not self._link.up and not await self._link.wait_up(CONNECT_S):
             raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
 
-    async def _ask(self, operation: int, body: bytes) -> Any:
+    async def _call(self, operation: int, body: bytes) -> Any:
         """Call the daemon and return the decoded reply.
 
         Raises the daemon's error, or Unavailable if the daemon is unreachable.

@@ -16,7 +16,7 @@ from meterd.points import Points
 class SignedBatches(Protocol):
     """Store of the hosts' signed batches."""
 
-    async def keep(self, batch: SignedBatch) -> None:
+    async def store(self, batch: SignedBatch) -> None:
         """Store one batch."""
         ...
 
@@ -27,11 +27,11 @@ class MemorySigned:
     def __init__(self) -> None:
         self.kept: dict[tuple[str, int], SignedBatch] = {}
 
-    async def keep(self, batch: SignedBatch) -> None:
+    async def store(self, batch: SignedBatch) -> None:
         self.kept[batch.host, batch.number] = batch
 
 
-class OwnMeasures:
+class InProcessMeasures:
     """Measures implementation that stores and calculates in this process."""
 
     def __init__(self, points: Points, signed: SignedBatches) -> None:
@@ -43,8 +43,8 @@ class OwnMeasures:
     async def forget(self, metric_ids: Sequence[str]) -> None:
         await self.points.forget(metric_ids)
 
-    async def keep_signed(self, batch: SignedBatch) -> None:
-        await self.signed.keep(batch)
+    async def store_signed(self, batch: SignedBatch) -> None:
+        await self.signed.store(batch)
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
         return await self.points.metric_ids(after, limit)
@@ -55,7 +55,7 @@ class OwnMeasures:
         return await CALCULATIONS[name](self.points, request)
 
 
-class LocalMeasures(OwnMeasures):
+class LocalMeasures(InProcessMeasures):
     """Test implementation that passes calculations through msgpack, like the daemon."""
 
     def __init__(self, points: Points) -> None:

@@ -43,7 +43,7 @@ class LazyPointStore:
 
     def open(self) -> Measures:
         """Open the store if necessary, and return the Measures that serves calls."""
-        from meterd.local_measures import OwnMeasures
+        from meterd.local_measures import InProcessMeasures
         from meterd.store.batches import RingBatches
         from meterd.store.points import RingPoints
 
@@ -51,9 +51,9 @@ class LazyPointStore:
             self._points = RingPoints(self._env, self._store)
             self._signed = RingBatches(self._env, self._store)
             self._opened.set()
-        return OwnMeasures(self._points, self._signed)
+        return InProcessMeasures(self._points, self._signed)
 
-    async def keep(self) -> None:
+    async def store(self) -> None:
         """Run the store's background maintenance forever, once the store is in use."""
         if not await self._are_there():
             await self._opened.wait()
@@ -89,7 +89,7 @@ async def serve(data: Path) -> None:
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(point_store.figures))
     daemon.report_ready({"metrics": metrics_port})
-    keeping = asyncio.create_task(point_store.keep())
+    keeping = asyncio.create_task(point_store.store())
     stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(stop_task, [keeping])
     keeping.cancel()

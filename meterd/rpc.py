@@ -45,7 +45,7 @@ class Calls:
         self._verbs: Mapping[int, tuple[Any, Verb]] = {
             wire.WRITE: (dict[str, Incoming], lambda batch: opened().write(batch)),
             wire.FORGET: (list[str], lambda metric_ids: opened().forget(metric_ids)),
-            wire.KEEP_SIGNED: (SignedBatch, lambda batch: opened().keep_signed(batch)),
+            wire.KEEP_SIGNED: (SignedBatch, lambda batch: opened().store_signed(batch)),
             wire.METRIC_IDS: (wire.Page, lambda page: opened().metric_ids(page.after, page.limit)),
             wire.CALCULATE: (wire.Request, self._calculate),
         }
@@ -61,7 +61,7 @@ class Calls:
         async with self._places:
             return await self._opened().calculate(call.name, call.request)
 
-    def _give_up(self, connection: ServerConnection, ticket: int) -> None:
+    def _cancel_calculation(self, connection: ServerConnection, ticket: int) -> None:
         """Expire the deadline of a calculation that is still running."""
         deadline = self._deadlines.get((connection, ticket))
         if deadline is not None and not deadline.expired():
@@ -74,7 +74,7 @@ class Calls:
                 self._reply(connection, call, self._rests.pop(number, None))
                 return
             if call.operation == wire.GIVE_UP:
-                self._give_up(connection, msgspec.msgpack.decode(call.body, type=int))
+                self._cancel_calculation(connection, msgspec.msgpack.decode(call.body, type=int))
                 connection.reply(call, wire.OK)
                 return
             kind, verb = self._verbs[call.operation]

@@ -23,7 +23,7 @@ from networkd.api.subnetpools import SubnetPools
 from networkd.api.subnets import Subnets
 from networkd.api.tags import Tags
 from networkd.api.topology import Topology
-from networkd.fault import refusal
+from networkd.fault import error_response
 from networkd.migrations import SCHEMA
 from networkd.service import Service
 
@@ -75,5 +75,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal),
+        dialect=ApiConventions(error_response),
     )

@@ -140,21 +140,21 @@ class Forwarding(msgspec.Struct, frozen=True):
     inside_ports: tuple[int, int]
 
     @property
-    def leads_to_one(self) -> bool:
+    def has_single_target(self) -> bool:
         """True if all external ports map to a single internal port."""
         return self.inside_ports[0] == self.inside_ports[1]
 
     def inner(self, outer: int) -> int:
         """Return the internal port to which an external port maps."""
         first = self.inside_ports[0]
-        return first if self.leads_to_one else first + outer - self.outside_ports[0]
+        return first if self.has_single_target else first + outer - self.outside_ports[0]
 
     def check(self) -> None:
         """Raise ValueError if a port range is invalid or the two ranges are incompatible."""
         for low, high in (self.outside_ports, self.inside_ports):
             if not 1 <= low <= high <= 65_535:
                 raise ValueError(f"{low} to {high} is no range of ports")
-        if not self.leads_to_one and self.inner(self.outside_ports[1]) != self.inside_ports[1]:
+        if not self.has_single_target and self.inner(self.outside_ports[1]) != self.inside_ports[1]:
             raise ValueError("the inner range must be one port, or as long as the outer one")
 
 

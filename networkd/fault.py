@@ -44,7 +44,7 @@ class InUse(NetworkFault, Conflict):
     """A 409 error caused by existing state, possibly from a concurrent request."""
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Convert a fault into a Neutron error response."""
     kind = TYPES.get(fault.status, "HTTPInternalServerError")
     if isinstance(fault, NetworkFault):

@@ -19,7 +19,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.api.listing import View
 from networkd.api.ports import HOST_ID, Ports, port_view
-from networkd.api.resource import own_project, target_of, touch
+from networkd.api.resource import pop_owner_project, target_of, touch
 from networkd.contract import Subnet
 from networkd.converters import decoded
 from networkd.db import networks, ports, security_groups
@@ -131,7 +131,7 @@ class PortAPI:
             table.c.id.in_(names) | table.c.name.in_(names),
         )
         candidates = await rows.fetch_all(db, statement)
-        visible = [row for row in candidates if caller.may("get_security_group", of=row)]
+        visible = [row for row in candidates if caller.is_allowed("get_security_group", of=row)]
         return [_group_id(visible, name) for name in names]
 
     async def group_names(
@@ -142,7 +142,9 @@ class PortAPI:
         statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
         group_rows = await rows.fetch_all(db, statement) if ids else []
         return {
-            row["id"]: row["name"] for row in group_rows if caller.may("get_security_group", of=row)
+            row["id"]: row["name"]
+            for row in group_rows
+            if caller.is_allowed("get_security_group", of=row)
         }
 
     async def groups_of(
@@ -214,7 +216,7 @@ class PortAPI:
             body["fixed_ips"] = [{"ip_address": address}]
         values = {
             **decoded(self._ports.attributes, body, new=True),
-            "project_id": own_project(caller, {"project_id": project_id}),
+            "project_id": pop_owner_project(caller, {"project_id": project_id}),
             **_bound(binding),
         }
         (name,) = await self._ports.make(db, caller, [(values, list(body))])
@@ -236,7 +238,7 @@ class PortAPI:
         caller = context.under(self._service.policy)
         row, view = await self._ports.seen(db, caller, port_id)
         is_in_use = row["device_id"] not in {"", binding.device_id}
-        if is_in_use and not self._service.env.quirk("port-not-asked"):
+        if is_in_use and not self._service.env.mutant_enabled("port-not-asked"):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
         self._ports.permit_change(caller, target_of(view), {"device_id": binding.device_id})
         bound = _bound(binding)
@@ -293,7 +295,7 @@ class PortAPI:
             if let_go:
                 await quarantine.lift(db, row)
 
-    async def remove_kept(self, db: Connection, host: str, thing_id: str) -> None:
+    async def remove_retained(self, db: Connection, host: str, thing_id: str) -> None:
         """Order a host to remove a retained port or router that the database lacks.
 
         Raises:

@@ -40,7 +40,7 @@ BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)
 
 
-def make_authority(directory: Path, installation: str) -> None:
+def create_authority(directory: Path, installation: str) -> None:
     """Create the authority's public certificate and the primary node's signing key."""
     make_directory(directory)
     key = Ed25519PrivateKey.generate()
@@ -51,7 +51,7 @@ def make_authority(directory: Path, installation: str) -> None:
     write_durably(directory / AUTHORITY, certificate)
 
 
-def make_key(directory: Path) -> bytes:
+def ensure_node_key(directory: Path) -> bytes:
     """Create this node's private key if it is missing, and return the public key as PEM."""
     make_directory(directory)
     path = directory / KEY

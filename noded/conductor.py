@@ -47,14 +47,14 @@ class RingFiles:
         """
         self._store.publish(epoch)
 
-    def keep(self, epoch: Epoch) -> None:
+    def store(self, epoch: Epoch) -> None:
         """Store an epoch that was received from another node.
 
         Raises:
             OSError: The file cannot be written.
             Conflict: The epoch conflicts with a stored one.
         """
-        self._store.keep(epoch)
+        self._store.store(epoch)
 
     @property
     def active(self) -> bool:

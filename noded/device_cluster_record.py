@@ -51,7 +51,7 @@ def device_paths(installation: Installation) -> list[Path]:
     return paths
 
 
-def known_later(installation: Installation) -> Device | None:
+def device_in_newer_ring(installation: Installation) -> Device | None:
     """Return a local device's entry in the newest ring stored on the devices.
 
     Return None unless that ring is newer than the data directory's.
@@ -90,7 +90,7 @@ def take_newer(installation: Installation) -> None:
             predates a rename of this machine.
     """
     store, trust = RingStore(installation.ring), Trust(installation.identity)
-    node, newer_entry = installation.config().node, known_later(installation)
+    node, newer_entry = installation.config().node, device_in_newer_ring(installation)
     if newer_entry is not None and newer_entry.node != node:
         raise Refused("OlderThanName", older_than(installation, newer_entry))
     for path in device_paths(installation):
@@ -111,7 +111,7 @@ def take_newer(installation: Installation) -> None:
                     )
                 if is_newer:
                     log.warning("%s knows ring %d, which is newer than ours", path, ring.number)
-                    store.keep(ring)
+                    store.store(ring)
             if trust.exists and (path / ROSTER).exists():
                 signed = (path / ROSTER).read_bytes()
                 if decode_signed(signed).roster.version > trust.roster().version:
@@ -123,7 +123,7 @@ def take_newer(installation: Installation) -> None:
             log.warning("%s tells nothing of the cluster: %s", path, error)
 
 
-def give(installation: Installation, data: bytes) -> None:
+def copy_membership_to_devices(installation: Installation, data: bytes) -> None:
     """Write the membership list to every device that has an older one or none."""
     version = decode_signed(data).roster.version
     for path in device_paths(installation):
@@ -135,7 +135,7 @@ def give(installation: Installation, data: bytes) -> None:
             log.warning("%s does not keep the list of nodes: %s", path, error)
 
 
-async def give_for_ever(installation: Installation, trust: Trust) -> None:
+async def copy_membership_forever(installation: Installation, trust: Trust) -> None:
     """Copy the membership list to the devices each time it or the ring changes."""
     last_copied: tuple[int, int] | None = None
     while True:
@@ -143,6 +143,6 @@ async def give_for_ever(installation: Installation, trust: Trust) -> None:
         now = (trust.roster().version, max(rings, default=0))
         if now != last_copied:
             data = (trust.directory / ROSTER).read_bytes()
-            await asyncio.to_thread(give, installation, data)
+            await asyncio.to_thread(copy_membership_to_devices, installation, data)
             last_copied = now
         await asyncio.sleep(EVERY_S)

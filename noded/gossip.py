@@ -78,12 +78,14 @@ class Gossip:
         """Poll every other node once. Unreachable nodes are retried in the next round."""
         # This node was offline, so update the membership list before trusting any other data.
         if not self._answering:
-            await asyncio.gather(*map(self._ask_list, self._others()), return_exceptions=True)
+            await asyncio.gather(
+                *map(self._poll_membership, self._others()), return_exceptions=True
+            )
         others = self._others()
         for member in set(self._links) - set(others):
             self._links.pop(member).close()
         results = await asyncio.gather(
-            *(self._ask(peer) for peer in others), return_exceptions=True
+            *(self._poll_node(peer) for peer in others), return_exceptions=True
         )
         answering = {peer.name for peer, good in zip(others, results, strict=True) if good is None}
         fresh = answering - self._answering
@@ -91,7 +93,7 @@ class Gossip:
         for member, result in zip(others, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
-                self._begin_to_tell(member)
+                self._start_membership_push(member)
             # For example a full disk, which must not stop repair.
             elif isinstance(result, OSError):
                 log.warning("what node %s has cannot be kept here: %s", member.name, result)
@@ -102,25 +104,25 @@ class Gossip:
         roster = self._trust.roster()
         return [member for member in roster.members if member.name != self._node]
 
-    async def _ask_list(self, member: Member) -> tuple[Link, wire.NodeStatus]:
+    async def _poll_membership(self, member: Member) -> tuple[Link, wire.NodeStatus]:
         """Return a node's link and status, and adopt its membership list if it is newer."""
         link = self._links.get(member)
         if link is None:
             link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
             self._links[member] = link
         link.start()
-        standing = wire.decode(await ask(link, wire.STANDING), wire.NodeStatus)
+        standing = wire.decode(await call_node(link, wire.STANDING), wire.NodeStatus)
         if standing.roster > self._trust.roster().version:
-            await self._take_roster(await ask(link, wire.ROSTER))
+            await self._take_roster(await call_node(link, wire.ROSTER))
         return link, standing
 
-    async def _ask(self, member: Member) -> None:
-        link, standing = await self._ask_list(member)
+    async def _poll_node(self, member: Member) -> None:
+        link, standing = await self._poll_membership(member)
         if standing.throttle.version > self._store.throttle().version:
             self._store.write_throttle(standing.throttle)
         numbers = self._store.numbers()
         if standing.ring > (numbers[-1] if numbers else 0):
-            body = await ask(link, wire.EPOCH, wire.encode(standing.ring))
+            body = await call_node(link, wire.EPOCH, wire.encode(standing.ring))
             self._take_epoch(body, member.name)
         primary_name = self._trust.roster().keeper
         if primary_name in {member.name, self._node} and standing.keys not in {
@@ -133,7 +135,7 @@ class Gossip:
         """Fetch a node's keys and merge the missing ones, once per pair of digests."""
         if self._compared.get(name) == (remote_digest, self._keys.digest()):
             return
-        keys = wire.decode(await ask(link, wire.KEYS), dict[str, dict[int, bytes]])
+        keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])
         is_keeper = self._trust.roster().keeper == self._node
         changed = await self._env.offload(lambda: self._keys.take(keys, is_keeper=is_keeper))
         if changed:
@@ -143,22 +145,22 @@ class Gossip:
     async def _take_roster(self, data: bytes) -> None:
         await self._env.offload(lambda: take_roster(self._trust, self._store, data))
 
-    def _begin_to_tell(self, member: Member) -> None:
+    def _start_membership_push(self, member: Member) -> None:
         """Push the membership list to an unreachable node in the background.
 
         The node may be running with an older list and rejecting this node's connections.
         """
         if member.name not in self._telling:
-            task = asyncio.create_task(self._tell_list(member))
+            task = asyncio.create_task(self._push_membership(member))
             self._telling[member.name] = task
             task.add_done_callback(lambda _: self._telling.pop(member.name, None))
 
-    async def _tell_list(self, member: Member) -> None:
+    async def _push_membership(self, member: Member) -> None:
         directory = self._trust.directory
         pem, signed = (directory / AUTHORITY).read_bytes(), (directory / ROSTER).read_bytes()
         try:
             async with asyncio.timeout(TELL_S):
-                await join_client.tell_list(member.address, pem, signed)
+                await join_client.push_membership(member.address, pem, signed)
         except (RingstackError, TimeoutError) as error:
             log.debug("node %s is not told the list of nodes: %s", member.name, error)
         await asyncio.sleep(TELL_EVERY_S)
@@ -166,7 +168,7 @@ class Gossip:
     def _take_epoch(self, data: bytes, name: str) -> None:
         epoch = decode_epoch(data, f"ring of node {name}")
         try:
-            self._store.keep(epoch)
+            self._store.store(epoch)
         except Conflict as error:
             log.error("%s", error.message)
             return
@@ -203,7 +205,7 @@ def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
             )
 
 
-async def ask(link: Link, operation: int, body: bytes = b"") -> bytes:
+async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
     """Send a request to a node and return the body of its reply.
 
     Raises:
@@ -218,7 +220,7 @@ async def ask(link: Link, operation: int, body: bytes = b"") -> bytes:
     if reply.status == wire.OK:
         return bytes(reply.body)
     if reply.status == wire.REFUSED:
-        refusal = wire.decode(reply.body, wire.Refusal)
+        refusal = wire.decode(reply.body, wire.ErrorReply)
         raise Conflict(refusal.code, refusal.message)
     problem = "cannot be reached" if reply.status == LOST else f"answers {reply.status}"
     raise Unavailable("NoAnswer", f"{link.address} {problem}")

@@ -70,7 +70,7 @@ async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.
     raise Unavailable("NoKeeper", "the nodes do not agree on who the keeper is; try again")
 
 
-async def tell_list(address: str, pem: bytes, signed: bytes) -> None:
+async def push_membership(address: str, pem: bytes, signed: bytes) -> None:
     """Send a node a signed membership list that may be newer than its own.
 
     Raises:
@@ -95,7 +95,7 @@ def _body(reply: Frame) -> bytes:
     if reply.status == wire.OK:
         return bytes(reply.body)
     if reply.status == wire.REFUSED:
-        refusal = wire.decode(reply.body, wire.Refusal)
+        refusal = wire.decode(reply.body, wire.ErrorReply)
         raise Conflict(refusal.code, refusal.message)
     raise Unavailable("NoAnswer", "the node does not let machines join now; try again")
 

@@ -47,7 +47,7 @@ def decode_token(text: str) -> tuple[bytes, bytes]:
     return data[:FINGERPRINT_BYTES], data[FINGERPRINT_BYTES:]
 
 
-def keep(directory: Path, secret: bytes, *, until_us: int, now_us: int) -> None:
+def store(directory: Path, secret: bytes, *, until_us: int, now_us: int) -> None:
     """Store a token until it is used or expires.
 
     Raises:

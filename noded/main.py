@@ -23,7 +23,7 @@ from core.runtime import daemon
 from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.gossip import Gossip
-from noded.scraping import scrape_for_ever
+from noded.scraping import scrape_forever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
 from proxy.s3.expiration import Expiration
@@ -49,11 +49,11 @@ async def serve(data: Path) -> None:
     store = ClusterStore(cluster)
     rings = RingStore(installation.ring)
     agent = Agent(cluster, store, config.node)
-    forget_old_devices(installation, cluster.epoch)
+    release_removed_devices(installation, cluster.epoch)
 
     def new_epoch(epoch: Epoch) -> None:
         agent.hurry()
-        forget_old_devices(installation, epoch)
+        release_removed_devices(installation, epoch)
 
     cluster.on_epoch = new_epoch
     expiration = Expiration(
@@ -78,8 +78,8 @@ async def serve(data: Path) -> None:
     tasks = [
         asyncio.create_task(agent.run()),
         asyncio.create_task(follow_throttle(rings, agent)),
-        asyncio.create_task(sweep.run_for_ever(cluster, config.node)),
-        asyncio.create_task(scrape_for_ever(env, installation)),
+        asyncio.create_task(sweep.run_forever(cluster, config.node)),
+        asyncio.create_task(scrape_forever(env, installation)),
         asyncio.create_task(
             expiration.run_for_ever(
                 # Only one node needs to run expiration.
@@ -101,7 +101,9 @@ async def serve(data: Path) -> None:
         )
         tasks.append(asyncio.create_task(spread.run_for_ever()))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
-        tasks.append(asyncio.create_task(device_cluster_record.give_for_ever(installation, trust)))
+        tasks.append(
+            asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))
+        )
     daemon.report_ready({"metrics": metrics_port})
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     # Exit if a task dies, because without repair no lost data would be noticed.
@@ -125,7 +127,7 @@ def welcome(rings: RingStore, nodes: set[str]) -> bool:
     return True
 
 
-def forget_old_devices(installation: Installation, epoch: Epoch) -> None:
+def release_removed_devices(installation: Installation, epoch: Epoch) -> None:
     """Delete the records of devices that have left the ring, so they can be reused."""
     ids = {device.id for device in epoch.devices}
     for path in installation.known.glob("device-*"):

@@ -31,7 +31,7 @@ from ring.store import RingStore
 TOKEN_S = 3600
 
 
-def found(installation: Installation, config: Config) -> None:
+def create_cluster(installation: Installation, config: Config) -> None:
     """Make this node the primary of a one-node cluster, listed at its current address.
 
     `config.cluster_listen` must be set.
@@ -43,8 +43,8 @@ def found(installation: Installation, config: Config) -> None:
             signed = certificate_authority.sign(directory, old.with_address(config.node, address))
             certificate_authority.store_roster(directory, signed)
         return
-    certificate_authority.make_authority(directory, config.installation)
-    public = certificate_authority.make_key(directory)
+    certificate_authority.create_authority(directory, config.installation)
+    public = certificate_authority.ensure_node_key(directory)
     certificate = certificate_authority.issue(directory, config.node, public)
     certificate_authority.store_certificate(
         directory, certificate, (directory / AUTHORITY).read_bytes()
@@ -62,7 +62,7 @@ def take_name(installation: Installation, config: Config) -> None:
     directory, old = installation.identity, roster_of(installation)
     (listed,) = old.members
     certificate = certificate_authority.issue(
-        directory, config.node, certificate_authority.make_key(directory)
+        directory, config.node, certificate_authority.ensure_node_key(directory)
     )
     certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
@@ -70,13 +70,13 @@ def take_name(installation: Installation, config: Config) -> None:
     certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
 
 
-def make_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
+def create_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
     """Create a join token for one machine. Raises Refused on any node but the primary."""
     directory = installation.identity
-    require_keeper(installation)
+    require_primary(installation)
     secret = secrets.token_bytes(join_token.SECRET_BYTES)
     with RingStore(installation.ring).locked():
-        join_token.keep(directory, secret, until_us=now_us + valid_s * 1_000_000, now_us=now_us)
+        join_token.store(directory, secret, until_us=now_us + valid_s * 1_000_000, now_us=now_us)
     return join_token.encode_token(
         certificate_authority.fingerprint(authority_pem(directory)), secret
     )
@@ -97,7 +97,7 @@ def roster_of(installation: Installation) -> Membership:
         ) from None
 
 
-def require_keeper(installation: Installation) -> None:
+def require_primary(installation: Installation) -> None:
     """Raise Refused, naming the primary node, unless this node is the primary."""
     roster = roster_of(installation)
     if installation.config().node != roster.keeper:
@@ -133,7 +133,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
         Conflict: The node conflicts with an existing one.
         Corrupt: A local file is damaged.
     """
-    require_keeper(installation)
+    require_primary(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
         join_token.check(directory, application.secret, now_us)
@@ -230,7 +230,7 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
         NotFound: The node is unknown.
         Conflict: A ring change is in progress, or the address is in use.
     """
-    require_keeper(installation)
+    require_primary(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
         epoch, draft, roster = store.current(), store.draft(), roster_of(installation)
@@ -290,7 +290,7 @@ def remove(
         NotFound: The node is unknown.
         Conflict: The node holds data or is about to receive data.
     """
-    require_keeper(installation)
+    require_primary(installation)
     store = RingStore(installation.ring)
     with store.locked():
         epoch, draft = store.current(), store.draft()

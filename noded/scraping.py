@@ -57,7 +57,7 @@ async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[
     return samples
 
 
-async def scrape_for_ever(env: Env, installation: Installation) -> None:
+async def scrape_forever(env: Env, installation: Installation) -> None:
     """Scrape the processes and send their samples periodically, until cancelled."""
     node = installation.config().node
     link = ServiceLink.to_api(env, installation)

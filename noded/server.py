@@ -97,9 +97,9 @@ class NodeServer:
             self._identity.start()
             self._relay(connection, call, self._identity, identity_wire.FAILED)
         elif call.operation in service_wire.OPERATIONS:
-            _keep(self._relay_request(connection, call), self._relays)
+            _spawn(self._relay_request(connection, call), self._relays)
         elif call.operation in block_wire.OPERATIONS:
-            _keep(self._relay_block(connection, call), self._relays)
+            _spawn(self._relay_block(connection, call), self._relays)
         elif call.operation == wire.REPAIR:
             self._repair_now()
             connection.reply(call, wire.OK)
@@ -199,7 +199,7 @@ class NodeServer:
             else:
                 connection.reply(call, wire.OK, body=body)
 
-        _keep(run_and_reply(), self._tasks)
+        _spawn(run_and_reply(), self._tasks)
 
     @staticmethod
     def _answer(connection: ServerConnection, call: Frame, work: Callable[[], bytes]) -> None:
@@ -212,7 +212,7 @@ class NodeServer:
         from noded import primary  # Imports the certificate library, which is rarely needed.
 
         valid_s = wire.decode(call.body, int)
-        return primary.make_token(self._installation, self._env.wall_us(), valid_s).encode()
+        return primary.create_token(self._installation, self._env.wall_us(), valid_s).encode()
 
     def _readdress(self, name: str, call: Frame) -> bytes:
         from noded import primary as keeper
@@ -237,7 +237,7 @@ class NodeServer:
         return wire.encode(welcome)
 
 
-def _keep(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:
+def _spawn(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:
     """Start a task and hold a reference to it in `tasks` until it finishes."""
     task = asyncio.ensure_future(work)
     tasks.add(task)
@@ -246,5 +246,5 @@ def _keep(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> 
 
 def refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
     """Reply to a call with an error's code and message."""
-    refusal = wire.Refusal(error.code, error.message)
+    refusal = wire.ErrorReply(error.code, error.message)
     connection.reply(call, wire.REFUSED, body=wire.encode(refusal))

@@ -16,7 +16,7 @@ from core.rpc.membership import Member
 from ring.goal import Throttle
 
 OK = 0
-REFUSED = 1  # The body is a `Refusal`.
+REFUSED = 1  # The body is a `ErrorReply`.
 ELSEWHERE = 2  # The body is the primary node's address.
 BAD = 3
 
@@ -47,7 +47,7 @@ class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
     keys: bytes = b""  # Empty if the node does not report its keys.
 
 
-class Refusal(msgspec.Struct, array_like=True, frozen=True):
+class ErrorReply(msgspec.Struct, array_like=True, frozen=True):
     """The error code and message of a rejected call."""
 
     code: str

@@ -18,7 +18,7 @@ the same register until then.
 
 from __future__ import annotations
 
-from core.ballot import clock_of, make_ballot, stage_of
+from core.ballot import clock_of, pack_ballot, stage_of
 from core.limits import CEILING_AHEAD_US
 
 PROMISES_MAX = 65_536
@@ -36,26 +36,30 @@ class Acceptor:
         self.ceiling_us = floor_us
         self._promised: dict[bytes, bytes] = {}
 
-    def refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+    def prepare_blocker(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Return the ballot that blocks a prepare, or None if it may be granted."""
         blocking = max(self._promise_for(key), stored_ballot)
         if ballot <= blocking:
             return blocking
         return self._below_floor(ballot)
 
-    def series_refusal(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+    def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Return the ballot that blocks a series prepare, or None if it may be granted.
 
         `stored_ballot` belongs to any stored name in the series, and is empty if there is none.
         """
-        return max(ballot, stored_ballot) if stored_ballot else self.refusal(range_id, ballot, b"")
+        return (
+            max(ballot, stored_ballot)
+            if stored_ballot
+            else self.prepare_blocker(range_id, ballot, b"")
+        )
 
     def _promise_for(self, key: bytes) -> bytes:
         """Return the higher of a register's own promise and that of its range."""
         promised = self._promised
         return max(promised.get(key, b""), promised.get(key[1:RANGE_END], b""))
 
-    def accept_refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+    def accept_blocker(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Return the ballot that blocks an accept, or None if it may be stored."""
         blocking = max(self._promise_for(key), stored_ballot)
         if ballot < blocking:
@@ -64,7 +68,7 @@ class Acceptor:
 
     def _below_floor(self, ballot: bytes) -> bytes | None:
         if clock_of(ballot) <= self.floor_us:
-            return make_ballot(stage_of(ballot), self.floor_us, 0xFFFFFFFF)
+            return pack_ballot(stage_of(ballot), self.floor_us, 0xFFFFFFFF)
         return None
 
     def needs_ceiling(self, ballot: bytes) -> int | None:

@@ -88,7 +88,7 @@ class Damage:
         if value is None or rows.unpack_register(value) != row:
             return
         if row.damaged:  # An earlier process marked it, and may not have queued its repair.
-            self.tell_register(range_id, name)
+            self.queue_register_repair(range_id, name)
             return
         log.error(
             "%s: a register does not verify, segment %d byte %d",
@@ -96,10 +96,10 @@ class Damage:
         )
         self.found += 1
         bad = row._replace(flags=row.flags | rows.DAMAGED, summary=b"", meta=b"")
-        bad = bad._replace(summary_bytes=0, meta_bytes=0, inline_bytes=row.whole_bytes)
+        bad = bad._replace(summary_bytes=0, meta_bytes=0, inline_bytes=row.total_body_bytes)
         self._device.index.put(key, rows.pack_register(bad))
         self._device.count_register(range_id, name, row, bad)
-        self.tell_register(range_id, name)
+        self.queue_register_repair(range_id, name)
 
     def record(self, scanned: Scanned) -> None:
         """Handle a corrupt log record by marking its piece or register, if it is still live."""
@@ -117,13 +117,13 @@ class Damage:
             # Rewrite the segment before more of it is lost.
             self.broken_segments.add(position.segment)
 
-    def tell_register(self, range_id: bytes, name: bytes) -> None:
+    def queue_register_repair(self, range_id: bytes, name: bytes) -> None:
         """Queue a register that is marked as damaged for repair."""
         if len(self.registers) < TOLD_MAX:
             key = rows.register_key(range_id, name)
             self.registers[key] = wire.LostRegister(range_id, name)
 
-    def piece_gone(self, key: bytes) -> None:
+    def clear_piece(self, key: bytes) -> None:
         """Remove a piece from the repair queue after it was rewritten or deleted."""
         self.pieces.pop(key, None)
 

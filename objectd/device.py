@@ -43,7 +43,7 @@ from objectd.log.segment_scanner import Scanned, read_beside
 from objectd.log.writer import Log
 from objectd.reclaim import Reclaim
 from objectd.rpc.in_flight import while_counted
-from objectd.state import keep_ring, load_state, read_state, save_state
+from objectd.state import load_state, read_state, save_ring, save_state
 from ring.epoch import Epoch
 
 log = logging.getLogger("ringstack.objectd")
@@ -146,8 +146,8 @@ class Device:
             OSError: The ring cannot be stored.
         """
         if epoch.number > self.state.epoch:
-            self.log.require_place()
-            keep_ring(self.disk, epoch)
+            self.log.require_directory()
+            save_ring(self.disk, epoch)
             self._keep(epoch=epoch.number)
 
     def begin_doubt(self, promised_us: int = 0) -> None:
@@ -184,7 +184,7 @@ class Device:
         The write is retried if another thread changed the state concurrently, so that neither
         change is lost.
         """
-        self.log.require_place()
+        self.log.require_directory()
         while True:
             before = self.state
             state = msgspec.structs.replace(before, **change)
@@ -385,7 +385,7 @@ class Device:
         self._ranges.put(range_id, row_now)
 
     def _apply_blob(self, scanned: Scanned) -> None:
-        self.damage.piece_gone(scanned.key)
+        self.damage.clear_piece(scanned.key)
         partition = self.partition_of(scanned.key[: wire.BLOB_ID_BYTES])
         key = rows.blob_prefix(partition, scanned.key)
         value = self.index.get(key)
@@ -433,7 +433,7 @@ class Device:
                 self.index.delete(key)
                 self.blob_count -= 1
                 partition_digest.count_piece(self.index, partition, piece, row, sign=-1)
-                self.damage.piece_gone(piece)
+                self.damage.clear_piece(piece)
 
     def _apply_fence(self, scanned: Scanned) -> None:
         stats = self.stats(scanned.key)
@@ -585,16 +585,16 @@ class Device:
 
     # -- Writing ----------------------------------------------------------------------------------
 
-    def room_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
+    def has_space_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
         """Return False if writing `byte_count` bytes would use the reserved `kept_bytes`."""
         self._written_since_check += byte_count
-        if self._written_since_check > CHECK_ROOM_BYTES or self._room_bytes <= kept_bytes:
+        if self._written_since_check > CHECK_ROOM_BYTES or self._available_bytes <= kept_bytes:
             self._free_bytes = self.disk.free_bytes()
             self._written_since_check = byte_count
-        return self._room_bytes > kept_bytes
+        return self._available_bytes > kept_bytes
 
     @property
-    def _room_bytes(self) -> int:
+    def _available_bytes(self) -> int:
         return self._free_bytes + self.aside_bytes - self._written_since_check
 
     def write(

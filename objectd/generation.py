@@ -35,7 +35,7 @@ REPLACED_MAX = 200_000
 TIDIED_MAX = 5_000  # Rows of old passes deleted per commit.
 
 
-class Named(NamedTuple):
+class ReferenceRow(NamedTuple):
     """An index key without its table prefix, with the row if it references blobs."""
 
     key: bytes
@@ -159,23 +159,23 @@ class Generation:
         for key in old:
             index.delete(key)
 
-    def held(self, after: bytes) -> Iterator[Named]:
+    def held(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the current registers in key order, starting after `after`."""
         start = rows.REGISTER_TABLE + after + (b"\0" if after else b"")
         for key, value in self._device.index.scan(start, rows.after_table(rows.REGISTER_TABLE)):
             names = rows.peek_flags(value) & wire.NAMES
-            yield Named(key[1:], rows.unpack_register(value) if names else None)
+            yield ReferenceRow(key[1:], rows.unpack_register(value) if names else None)
 
-    def replaced(self, after: bytes) -> Iterator[Named]:
+    def replaced(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the records replaced since the generation rose, starting after `after`."""
         first = _replaced_key(self.number, 0)
         start = rows.REPLACED_TABLE + after + b"\0" if after else first
         for key, value in self._device.index.scan(start, _replaced_key(self.number + 1, 0)):
-            yield Named(key[1:], rows.unpack_register(value))
+            yield ReferenceRow(key[1:], rows.unpack_register(value))
 
     # -- Generation stamps ------------------------------------------------------------------------
 
-    def refusal(self, call: wire.Accept) -> int | None:
+    def rejection_status(self, call: wire.Accept) -> int | None:
         """Return the status that rejects a record with blob references, or None.
 
         REFUSED means that its basis was read before the generation rose and must be read again.

@@ -32,7 +32,7 @@ from objectd.index.lmdb import LmdbError, LmdbIndex
 from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.placement import Placement
-from objectd.rollback_marker import RollbackMarker, forget_notes
+from objectd.rollback_marker import RollbackMarker, delete_markers
 from objectd.rpc.server import ObjectServer
 from objectd.state import read_state
 from ring.device import Device as RingDevice
@@ -94,7 +94,7 @@ def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> 
             raise Corrupt("NoIdentity", f"{path} has data but no {IDENTITY}: is it the right disk?")
         if usage_marker.exists():
             raise lost_device(path, expected)
-        forget_notes(usage_marker)
+        delete_markers(usage_marker)
         write_identity(path, expected)
     actual = read_identity(path)
     if (actual.device, actual.installation) != (expected.device, expected.installation):
@@ -111,7 +111,7 @@ def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> 
         write_durably(usage_marker, msgspec.json.encode(actual))
 
 
-def make_root(path: Path, identity: DeviceIdentity, usage_marker: Path) -> None:
+def create_device_directory(path: Path, identity: DeviceIdentity, usage_marker: Path) -> None:
     """Create the directory of a new device.
 
     Raises:
@@ -123,7 +123,7 @@ def make_root(path: Path, identity: DeviceIdentity, usage_marker: Path) -> None:
     make_directory(path)
 
 
-def check_place(installation: Installation, path: Path) -> None:
+def check_device_path(installation: Installation, path: Path) -> None:
     """Raise Corrupt if `path` holds no device and is not suitable for a new one."""
     begun = ("lock", f".{IDENTITY}.*")
     if not (path / IDENTITY).exists() and not installation.takes_device(path, begun):
@@ -161,7 +161,7 @@ async def open_device(
         Corrupt: The identity or the data is invalid.
         OSError: A disk operation failed.
     """
-    make_root(path, identity, usage_marker)
+    create_device_directory(path, identity, usage_marker)
     lock = await lock_device(path)
     try:
         disk = RealDisk(path, alone)
@@ -181,14 +181,14 @@ async def open_device(
         device.close(clean=False)
         raise
     device.note = note.run
-    device.release = partial(let_go, note, lock)
+    device.release = partial(release_device, note, lock)
     return device
 
 
-def let_go(note: RollbackMarker, lock: int) -> None:
+def release_device(note: RollbackMarker, lock: int) -> None:
     """Save the rollback marker of a closed device and release its lock."""
     try:
-        note.keep()
+        note.store()
     except OSError as error:
         log.warning("nothing could be noted of a device: %s", error)
     os.close(lock)
@@ -269,7 +269,7 @@ class Opening:
         usage_marker = installation.known / f"device-{device.id}"
         try:
             if not usage_marker.exists():
-                check_place(installation, path)
+                check_device_path(installation, path)
             # Each device gets its own threads, so that a blocked disk does not starve the others.
             opened = await open_device(RealEnv(), path, identity, usage_marker, alone=self._alone)
         except RingstackError as error:
@@ -355,7 +355,7 @@ async def serve(data: Path, name: str) -> None:
         log.error("a newer ring is damaged and is fetched again: %s", damage.message)
     env = RealEnv()
     trust = Trust(installation.identity) if config.cluster_listen else None
-    placement = Placement(epoch, store.keep, least=max(store.numbers()))
+    placement = Placement(epoch, store.store, least=max(store.numbers()))
     server = ObjectServer(env, secrets.cluster_key, {}, placement, trust=trust)
 
     def begin(device: Device) -> None:
@@ -377,7 +377,7 @@ async def serve(data: Path, name: str) -> None:
     tasks = [
         asyncio.create_task(opening.follow(name)),
         asyncio.create_task(commit_often(opening.opened)),
-        asyncio.create_task(compact.run_for_ever(opening.opened)),
+        asyncio.create_task(compact.run_forever(opening.opened)),
     ]
     if trust is not None:
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))

@@ -39,7 +39,7 @@ class Placement:
         self._since.clear()
         return True
 
-    def refusal(self, range_id: bytes, config: int) -> int | None:
+    def rejection_status(self, range_id: bytes, config: int) -> int | None:
         """Return the error status for a call to replica set `config`, or None if valid."""
         if config == wire.ANY_CONFIG:
             return None

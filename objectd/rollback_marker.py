@@ -92,9 +92,9 @@ class RollbackMarker:
             OSError: A write failed.
         """
         doubt_older_copy(self._device, self._count(), self._read())
-        self.keep()
+        self.store()
 
-    def keep(self) -> None:
+    def store(self) -> None:
         """Record how far the log is synced. Raise OSError if the write fails."""
         self._keep(noted_of(self._device))
 
@@ -155,7 +155,7 @@ def _replace(path: Path, data: bytes) -> None:
             os.fsync(file.fileno())
 
 
-def forget_notes(usage_marker: Path) -> None:
+def delete_markers(usage_marker: Path) -> None:
     """Delete the markers left by an earlier device with the same number."""
     for suffix in (".opened", ".synced"):
         usage_marker.with_suffix(suffix).unlink(missing_ok=True)

@@ -74,7 +74,7 @@ def load_state(disk: Disk, random_bytes: Callable[[int], bytes]) -> DeviceState:
     state = read_state(disk) or DeviceState(random_bytes(records.LOG_KEY_BYTES))
     opened = state.opened + 1
     current = msgspec.structs.replace(state, record_version=records.VERSION, opened=opened)
-    _keep(disk, current)
+    _save_unless_full(disk, current)
     return current
 
 
@@ -83,7 +83,7 @@ def save_state(disk: Disk, state: DeviceState) -> None:
     disk.write_file(STATE, with_sum(msgspec.json.encode(state)))
 
 
-def keep_ring(disk: Disk, epoch: Epoch) -> None:
+def save_ring(disk: Disk, epoch: Epoch) -> None:
     """Durably store the ring that a device is about to follow on that device.
 
     Raise OSError on failure.
@@ -101,7 +101,7 @@ def followed_ring(disk: Disk, name: str) -> Epoch | None:
     return None if data is None else decode_epoch(data, f"the ring on {name}")
 
 
-def _keep(disk: Disk, state: DeviceState) -> None:
+def _save_unless_full(disk: Disk, state: DeviceState) -> None:
     """Save the state. On a full disk, leave it for a later attempt."""
     try:
         save_state(disk, state)

@@ -198,7 +198,7 @@ class AcceptAll(msgspec.Struct, array_like=True, frozen=True):
     heads: Annotated[list[bytes], msgspec.Meta(min_length=1, max_length=ACCEPTS_MAX)]
 
 
-class Refusal(msgspec.Struct, array_like=True, frozen=True):
+class Rejection(msgspec.Struct, array_like=True, frozen=True):
     """The ballot that blocks a call: promised, stored, or the floor after a restart."""
 
     ballot: bytes
@@ -495,14 +495,14 @@ class PutBlob(msgspec.Struct, array_like=True, frozen=True):
     memory: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
 
-class PlaceBlob(msgspec.Struct, array_like=True, frozen=True):
+class LocateBlob(msgspec.Struct, array_like=True, frozen=True):
     """Request for a fragment's file location, by a client that reads files directly."""
 
     blob: Id
     fragment: Byte
 
 
-class BlobPlace(msgspec.Struct, array_like=True, frozen=True):
+class BlobLocation(msgspec.Struct, array_like=True, frozen=True):
     """The file, offset and size of a fragment's body, with `sums` as in PutBlob.
 
     The location is valid until the file is removed.
@@ -739,7 +739,7 @@ decode_prepare_series = msgspec.msgpack.Decoder(PrepareSeries).decode
 decode_held = msgspec.msgpack.Decoder(ReplicaState).decode
 decode_accept = msgspec.msgpack.Decoder(Accept).decode
 decode_accept_all = msgspec.msgpack.Decoder(AcceptAll).decode
-decode_refusal = msgspec.msgpack.Decoder(Refusal).decode
+decode_refusal = msgspec.msgpack.Decoder(Rejection).decode
 decode_read = msgspec.msgpack.Decoder(Read).decode
 decode_fence = msgspec.msgpack.Decoder(Fence).decode
 decode_floor = msgspec.msgpack.Decoder(Floor).decode
@@ -768,8 +768,8 @@ decode_ranges_of = msgspec.msgpack.Decoder(list[RangesOfRow]).decode
 decode_have_call = msgspec.msgpack.Decoder(HaveCall).decode
 decode_have = msgspec.msgpack.Decoder(list[bool]).decode
 decode_put_blob = msgspec.msgpack.Decoder(PutBlob).decode
-decode_place_blob = msgspec.msgpack.Decoder(PlaceBlob).decode
-decode_blob_place = msgspec.msgpack.Decoder(BlobPlace).decode
+decode_place_blob = msgspec.msgpack.Decoder(LocateBlob).decode
+decode_blob_place = msgspec.msgpack.Decoder(BlobLocation).decode
 decode_get_blob = msgspec.msgpack.Decoder(GetBlob).decode
 decode_get_stretches = msgspec.msgpack.Decoder(GetStretches).decode
 decode_sums = msgspec.msgpack.Decoder(list[bytes]).decode

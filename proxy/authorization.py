@@ -137,7 +137,7 @@ async def authorize(
     attributes, container, key = location.attributes, target.where.container, _key_of(target.where)
     question = AccessRequest(requester.identity.principal, action, location.account, container, key)
     if has_policy(requester.identity, attributes):
-        question = await _told(question, requester)
+        question = await _with_policy_context(question, requester)
     depends_on_object = bool(key) and needs_object(question, attributes)
     verdict = decide(question, attributes, await target.attributes() if depends_on_object else None)
     allowed = verdict.allowed or (
@@ -175,7 +175,7 @@ async def _archive_denial(
         return None
     if policy.ATTRIBUTE not in settings:
         return None
-    on_archive = await _told(question._replace(bucket=archive.container), requester)
+    on_archive = await _with_policy_context(question._replace(bucket=archive.container), requester)
     # The deletion removes the newest copy, and at most a few leftovers of failed writes above it.
     query = ListQuery(prefix=prefix_of(question.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
     page = await store.list_objects(question.owner, archive.container, query)
@@ -189,7 +189,9 @@ async def _archive_denial(
     return None
 
 
-async def _told(question: AccessRequest, requester: AccessRequester) -> AccessRequest:
+async def _with_policy_context(
+    question: AccessRequest, requester: AccessRequester
+) -> AccessRequest:
     """Add the request context and account numbers that policies may refer to.
 
     Raise Unavailable if a lookup fails.

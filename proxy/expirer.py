@@ -30,7 +30,7 @@ BATCH_MAX = 500
 ASK_TIMEOUT_S = 5.0
 
 
-async def run_for_ever(cluster: Cluster, store: ClusterStore) -> None:
+async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
     """Periodically delete expired objects. This is idempotent, so any proxy may run it."""
     while True:
         await asyncio.sleep(CHECK_S * (0.75 + 0.5 * cluster.env.random()))

@@ -66,7 +66,7 @@ class Relay:
         try:
             body = await request.body.read_all(FORM_BYTES_MAX)
         except Refused as error:
-            return _refusal(413, "RequestEntityTooLarge", error.message)
+            return _error_response(413, "RequestEntityTooLarge", error.message)
         headers = {
             name.decode("latin-1"): value.decode("latin-1")
             for name, value in request.headers.items()
@@ -77,12 +77,12 @@ class Relay:
         try:
             reply = await self._api.call("POST", path, body, headers=headers)
         except Unavailable as error:
-            return _refusal(503, "ServiceUnavailable", error.message)
+            return _error_response(503, "ServiceUnavailable", error.message)
         response_headers = [pair for pair in reply.headers.items() if pair[0] not in _NOT_PASSED]
         return Response(reply.status, response_headers, reply.body)
 
 
-def _refusal(status: int, code: str, message: str) -> Response:
+def _error_response(status: int, code: str, message: str) -> Response:
     error = f"<Type>Receiver</Type><Code>{code}</Code><Message>{escape(message)}</Message>"
     body = f"<ErrorResponse><Error>{error}</Error></ErrorResponse>"
     return Response(status, [("Content-Type", "text/xml")], body.encode())

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
-from core.auth.identity_address import identity_place
+from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import loaded
 from core.http.forwarded import TrustedProxies
@@ -72,7 +72,7 @@ async def serve(data: Path, number: int) -> None:
     )
     archiving.copies_by = encrypted
     api = ServiceLink.to_api(env, installation)
-    front = make_front(
+    front = create_router(
         env, encrypted, config, LinkGate(identity), metrics, access, is_useful=cluster.reaches_most
     )
     front.relay = Relay(api)
@@ -85,9 +85,9 @@ async def serve(data: Path, number: int) -> None:
     )
     metrics_port = await daemon.serve_metrics(metrics)
     path = f"/metric/host/{quote(config.node, safe='')}/traffic"
-    tasks = [asyncio.create_task(front.traffic.tell_for_ever(partial(api.call, "POST", path)))]
+    tasks = [asyncio.create_task(front.traffic.report_forever(partial(api.call, "POST", path)))]
     if number == 0:
-        tasks.append(asyncio.create_task(expirer.run_for_ever(cluster, store)))
+        tasks.append(asyncio.create_task(expirer.run_forever(cluster, store)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
@@ -104,11 +104,11 @@ async def serve(data: Path, number: int) -> None:
 async def identity_link(installation: Installation, env: RealEnv, secrets: Secrets) -> IdentityLink:
     """Create the link to the identity service, which may still be starting."""
     keyring = await loaded(installation.keys, KEYS_S)
-    _, address, trust = identity_place(installation, installation.config())
+    _, address, trust = locate_identity_service(installation, installation.config())
     return IdentityLink(env, address, secrets.cluster_key, keyring, trust=trust)
 
 
-def make_front(
+def create_router(
     env: RealEnv,
     store: Store,
     config: Config,

@@ -34,7 +34,7 @@ class QuotaExceeded(Refused):
         super().__init__("QuotaExceeded", message)
 
 
-class _Room:
+class _Allowance:
     """The bytes remaining under all quotas applied so far."""
 
     def __init__(self, size: int | None) -> None:
@@ -64,7 +64,7 @@ class Quotas:
         # Expiry (µs) of each cached "no quota" result.
         self._free: dict[tuple[str, str], int] = {}
 
-    async def room(
+    async def remaining_bytes(
         self, account: str, container: str, size: int | None, *, now_us: int, part: bool = False
     ) -> int | None:
         """Return the bytes that may still be stored, or None if no quota limits them.
@@ -89,7 +89,7 @@ class Quotas:
         waiting: Mapping[str, int] = {}
         if part:  # Scan all containers only if the account has a quota.
             waiting = await self._store.part_bytes(account, "" if is_whole_limited else container)
-        room = _Room(size)
+        room = _Allowance(size)
         inside = await self._store.count_container(account, container)
         used = inside.bytes_used + waiting.get(container, 0)
         room.count(_limit_of(attributes, "meta:quota-count"), inside.object_count, EXCEEDED)
@@ -100,7 +100,7 @@ class Quotas:
         return room.left
 
     async def _check_account(
-        self, account_info: AccountInfo, policy: int, waiting: Mapping[str, int], room: _Room
+        self, account_info: AccountInfo, policy: int, waiting: Mapping[str, int], room: _Allowance
     ) -> None:
         attributes = account_info.record.attributes
         used = account_info.bytes_used + sum(waiting.values())

@@ -93,7 +93,7 @@ class Traffic:
         if status < 500 and status != 429:
             self._unheard = None
 
-    async def tell_for_ever(self, send: Send) -> None:
+    async def report_forever(self, send: Send) -> None:
         """Send a report every `EVERY_S` seconds until cancelled."""
         while True:
             await asyncio.sleep(EVERY_S)

@@ -72,7 +72,7 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
     _check(draft, previous)
     target_draft = draft
     if previous is not None:
-        draft = _one_copy_more(draft, previous)
+        draft = _limit_replica_growth(draft, previous)
     number = 1 if previous is None else previous.number + 1
     devices = _all_devices(draft, previous)
     tables: dict[int, Table] = {}
@@ -204,7 +204,7 @@ def _still_lost(previous: Epoch) -> set[int]:
     }
 
 
-def _one_copy_more(draft: Draft, previous: Epoch) -> Draft:
+def _limit_replica_growth(draft: Draft, previous: Epoch) -> Draft:
     """Return the draft with each replica count limited to the current count plus one."""
     was = {policy.id: policy.replicas for policy in previous.policies}
 

@@ -40,7 +40,7 @@ def settle(grid: Grid, table: Table, moved: Flags, chance: Chance) -> Table:
     above: Table = np.zeros_like(table)
     for level in range(len(LEVELS)):
         floor = _Floor(grid, level, above, home, moved=moved, chance=chance)
-        floor.make_legal()
+        floor.enforce_bounds()
         floor.even_out()
         above = floor.here
     device_of_place = np.argsort(grid.member[-1]).astype(np.int32)
@@ -77,7 +77,7 @@ class _Floor:
 
     # Per-partition bounds.
 
-    def make_legal(self) -> None:
+    def enforce_bounds(self) -> None:
         """Bring every partition within this level's bounds, ignoring totals."""
         for row in np.flatnonzero(self._illegal()):
             column = int(row)

@@ -58,7 +58,7 @@ class Plan:
         }
 
 
-def make_plan(
+def summarize_moves(
     moves: Iterable[Move],
     *,
     epochs: int = 1,

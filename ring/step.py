@@ -16,7 +16,7 @@ from ring.grid import Flags, Grid, Table
 
 def take_step(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
     """Return the table after one epoch and the number of partitions still pending."""
-    goal = _keep_in_place(before, goal)
+    goal = _preserve_replica_positions(before, goal)
     changed = before != goal
     table = goal.copy()
     rows = np.flatnonzero(np.count_nonzero(changed, axis=0) > 1)
@@ -46,7 +46,7 @@ def add_replica(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
     return best, int(np.count_nonzero(missing > 1))
 
 
-def _keep_in_place(before: Table, goal: Table) -> Table:
+def _preserve_replica_positions(before: Table, goal: Table) -> Table:
     """Reorder each partition's goal so that retained devices keep their replica index.
 
     Erasure-coded fragments are tied to their position, so a swap alone would move data.

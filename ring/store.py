@@ -88,7 +88,7 @@ class RingStore:
         """
         self._catch_up()
         if self.has_draft():
-            self._note_made(epoch.number)
+            self._record_built_number(epoch.number)
         return self._write(epoch)
 
     def _write(self, epoch: Epoch) -> Path:
@@ -97,7 +97,7 @@ class RingStore:
             raise Bug("RingFileName", f"{path.name} does not name epoch {epoch.number}")
         data = encode_epoch(epoch)
         self.directory.mkdir(parents=True, exist_ok=True)
-        with self._one_by_one():
+        with self._epoch_write_lock():
             if path.exists() and self._whole(epoch.number):
                 if path.read_bytes() == data:
                     return path
@@ -106,7 +106,7 @@ class RingStore:
         return path
 
     @contextmanager
-    def _one_by_one(self) -> Iterator[None]:
+    def _epoch_write_lock(self) -> Iterator[None]:
         """Serialize epoch writes.
 
         If a command and the conductor build different epochs with the same number, the second write
@@ -126,7 +126,7 @@ class RingStore:
             return False
         return True
 
-    def keep(self, epoch: Epoch) -> None:
+    def store(self, epoch: Epoch) -> None:
         """Store an epoch received from another node and prune old epochs."""
         self._write(epoch)
         self._remove_old()
@@ -178,7 +178,7 @@ class RingStore:
     def lead(self) -> None:
         """Start tracking locally built epochs, so that foreign epochs are detected."""
         if self._made() is None and self.has_draft():
-            self._note_made(max(self.numbers(), default=0))
+            self._record_built_number(max(self.numbers(), default=0))
 
     def _made(self) -> int | None:
         try:
@@ -186,7 +186,7 @@ class RingStore:
         except (FileNotFoundError, ValueError):
             return None
 
-    def _note_made(self, number: int) -> None:
+    def _record_built_number(self, number: int) -> None:
         write_durably(self.directory / MADE_NAME, b"%d\n" % number, FILE_MODE)
 
     def _catch_up(self) -> None:
@@ -204,7 +204,7 @@ class RingStore:
         self.end_goal()
         draft = Draft(epoch.settings, epoch.policies, epoch.devices)
         write_durably(self.directory / DRAFT_NAME, encode_draft(draft), FILE_MODE)
-        self._note_made(epoch.number)
+        self._record_built_number(epoch.number)
 
     def has_draft(self) -> bool:
         """Return True if `ring create` was run in this directory."""

@@ -78,7 +78,7 @@ def partition_goal(
     for level in range(len(LEVELS)):
         exact = _gather(tree, level, [share * part_count for share in shares])
         current = tree.gather(level, counts)
-        totals.append([0] * tree.place_count(level))
+        totals.append([0] * tree.domain_count(level))
         for parent, children in enumerate(tree.children(level)):
             rounded = _round(
                 [exact[domain] for domain in children],
@@ -117,7 +117,7 @@ def _spread_shares(tree: Tree, by_weight: Sequence[Fraction], width: int) -> lis
     for level in range(len(LEVELS)):
         weights = _gather(tree, level, by_weight)
         capacities = tree.gather(level, usable)
-        amounts = [ZERO] * tree.place_count(level)
+        amounts = [ZERO] * tree.domain_count(level)
         for parent, children in enumerate(tree.children(level)):
             lows, highs = even_bounds(
                 [capacities[domain] for domain in children], int(above[parent])
@@ -130,14 +130,14 @@ def _spread_shares(tree: Tree, by_weight: Sequence[Fraction], width: int) -> lis
             )
             if two_nodes and LEVELS[level] != "device":
                 first = tree.member[level][usable.index(1)]
-                divided = _whole(divided, children.index(first) if first in children else None)
+                divided = _round_pair(divided, children.index(first) if first in children else None)
             for domain, amount in zip(children, divided, strict=True):
                 amounts[domain] = amount
         above = amounts
     return [amounts[domain] for domain in tree.member[-1]]
 
 
-def _whole(parts: list[Fraction], first: int | None) -> list[Fraction]:
+def _round_pair(parts: list[Fraction], first: int | None) -> list[Fraction]:
     """Round up the part at `first` and round down the others.
 
     This preserves the sum when at most two parts are fractional.
@@ -146,7 +146,7 @@ def _whole(parts: list[Fraction], first: int | None) -> list[Fraction]:
 
 
 def _gather(tree: Tree, level: int, values: Sequence[Fraction]) -> list[Fraction]:
-    sums = [ZERO] * tree.place_count(level)
+    sums = [ZERO] * tree.domain_count(level)
     for domain, value in zip(tree.member[level], values, strict=True):
         sums[domain] += value
     return sums

@@ -31,13 +31,13 @@ class Tree:
         """Number of devices, which are the leaves of the tree."""
         return len(self.member[0])
 
-    def place_count(self, level: int) -> int:
+    def domain_count(self, level: int) -> int:
         """Return the number of failure domains on one level."""
         return len(self.parent[level])
 
     def children(self, level: int) -> list[list[int]]:
         """Return the domains of `level`, grouped by their parent."""
-        above = self.place_count(level - 1) if level else 1
+        above = self.domain_count(level - 1) if level else 1
         groups: list[list[int]] = [[] for _ in range(above)]
         for domain, parent in enumerate(self.parent[level]):
             groups[parent].append(domain)
@@ -45,7 +45,7 @@ class Tree:
 
     def gather(self, level: int, values: Iterable[int]) -> list[int]:
         """Sum per-device values into the domains of one level."""
-        sums = [0] * self.place_count(level)
+        sums = [0] * self.domain_count(level)
         for domain, value in zip(self.member[level], values, strict=True):
             sums[domain] += value
         return sums

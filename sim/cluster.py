@@ -30,7 +30,7 @@ from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.rebalance.conductor import Conductor, Progress, conduct
 from store.registers import Registers
-from store.repair.agent import PassResult, heal, one_pass
+from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.registers import Compared
 from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
@@ -59,7 +59,7 @@ def ring_device(number: int, each: int = 1) -> RingDevice:
     return RingDevice(number, name, 1, 1, process, f"tcp:{process}:{PORT}", f"/{name}", 1.0)
 
 
-def make_draft(count: int, copies: int = COPIES, each: int = 1) -> Draft:
+def build_draft(count: int, copies: int = COPIES, each: int = 1) -> Draft:
     """Return a draft of `count` devices, with `each` devices per process.
 
     A lower `copies` gives the ring of a cloud that started with that many disks.
@@ -117,7 +117,7 @@ class ProxyNode:
         """Run one pass of the repair agent."""
         assert self._links is not None
         assert self.store is not None
-        return await one_pass(self._links, self.store, Throttle(), compared=self.compared)
+        return await run_repair_pass(self._links, self.store, Throttle(), compared=self.compared)
 
     async def _sweep_often(self) -> None:
         while True:
@@ -155,7 +155,7 @@ class ProxyNode:
         self.store = None
 
 
-class KeeperNode:
+class PrimaryNode:
     """Simulated primary node, which stores the ring and drives ring changes.
 
     Its epochs and goal survive process restarts.
@@ -192,7 +192,7 @@ class KeeperNode:
         self.epoch = epoch
         self.made.append(epoch.number)
 
-    def keep(self, epoch: Epoch) -> None:
+    def store(self, epoch: Epoch) -> None:
         """Store an epoch received from another node and discard the current goal."""
         self.epoch = epoch
         self.goal = None
@@ -257,7 +257,7 @@ class SimCluster:
         self.forgotten: list[str] = []
         self._rng = random.Random(seed)
         self.net = Net(loop, self.fork_rng(), faults)
-        self.draft = make_draft(nodes, copies, faults.devices_each)
+        self.draft = build_draft(nodes, copies, faults.devices_each)
         self.epoch = build(self.draft, None).epoch
         self.processes: dict[str, ObjectProcess] = {}
         machine = Machine(self.epoch)
@@ -270,7 +270,7 @@ class SimCluster:
                 self.processes[name] = ObjectProcess(self, name, machine)
             self.nodes.append(ObjectNode(self, number, self.processes[name]))
         self.proxies = [ProxyNode(self, number) for number in range(proxies)]
-        self.keeper = KeeperNode(self) if spares else None
+        self.keeper = PrimaryNode(self) if spares else None
 
     def fork_rng(self) -> random.Random:
         """Return an independent random generator for one component.

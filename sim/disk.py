@@ -99,7 +99,7 @@ class DiskState:
         """Truncate each segment at its first unreadable record, as if torn (a mutant)."""
         for path, data in self.files.items():
             if path.endswith(".seg"):
-                del data[_whole_bytes(data) :]
+                del data[_readable_length(data) :]
 
     def crash(self) -> None:
         """Lose or tear unsynced data."""
@@ -135,7 +135,7 @@ def _headers(data: bytearray) -> Iterator[tuple[int, records.RecordHeader]]:
         offset += header.total
 
 
-def _whole_bytes(data: bytearray) -> int:
+def _readable_length(data: bytearray) -> int:
     return max((offset + header.total for offset, header in _headers(data)), default=0)
 
 

@@ -49,7 +49,7 @@ class SimEnv:
         await asyncio.sleep(0)
         return function()
 
-    def step_aside(self) -> None:
+    def yield_cpu(self) -> None:
         """Do nothing, because every simulated process has its own CPU."""
 
     def open_shared(self, path: str) -> None:
@@ -64,6 +64,6 @@ class SimEnv:
         """Return None, because simulated processes cannot share memory."""
         del handle
 
-    def quirk(self, name: str) -> bool:
+    def mutant_enabled(self, name: str) -> bool:
         """Return True if the named rule is disabled by a mutant."""
         return name in self.broken

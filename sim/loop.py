@@ -47,7 +47,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         super().__init__(_NoSelector(self))
         self._clock_resolution = 1e-9
         self.set_exception_handler(self._failed)
-        self.set_task_factory(self._make_task)  # type: ignore[arg-type]  # its protocol is private
+        self.set_task_factory(self._create_tracked_task)  # type: ignore[arg-type]  # its protocol is private
 
     def time(self) -> float:
         """Return the virtual time in seconds."""
@@ -64,7 +64,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         raise Bug("ThreadInSimulation", "a thread woke the simulated loop")
 
     @staticmethod
-    def _make_task(
+    def _create_tracked_task(
         loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any], **options: Any
     ) -> asyncio.Task[Any]:
         assert isinstance(loop, SimLoop)

@@ -11,7 +11,7 @@ from objectd.index import rows
 class BrokenAcceptor(Acceptor):
     """Mutant acceptor that accepts ballots below its promise."""
 
-    def accept_refusal(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+    def accept_blocker(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Compare only with the stored ballot, ignoring the promise."""
         del key
         return stored_ballot if ballot < stored_ballot else None
@@ -20,10 +20,10 @@ class BrokenAcceptor(Acceptor):
 class GenerousAcceptor(Acceptor):
     """Mutant acceptor that promises a series of names although some are already stored."""
 
-    def series_refusal(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
+    def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Check only promises, ignoring stored ballots."""
         del stored_ballot
-        return super().series_refusal(range_id, ballot, b"")
+        return super().series_blocker(range_id, ballot, b"")
 
 
 class ForgetfulAcceptor(Acceptor):

@@ -38,7 +38,7 @@ from sim.loop import SimLoop
 from sim.moves import Mover
 from sim.nemesis import Nemesis
 from sim.uploads import Uploader
-from sim.workload import ACCOUNT, CONTAINERS, Client, Wrong, make_keys, read_etag
+from sim.workload import ACCOUNT, CONTAINERS, Client, Wrong, choose_keys, read_etag
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import ListQuery, ObjectName
@@ -161,7 +161,7 @@ async def _live(
         await _until_done(
             partial(store.create_container, ACCOUNT, container, policy=policy, change={})
         )
-    keys = make_keys(cluster.fork_rng())
+    keys = choose_keys(cluster.fork_rng())
     nemesis = Nemesis(cluster, log)
     nemesis.start()
     added: list[ObjectName] = []
@@ -199,7 +199,9 @@ async def _live(
     if keeper_count:
         store = cluster.proxies[-1].store
         assert store is not None
-        await _until_done(partial(versioning_clients.final_look, store, version_history, cluster))
+        await _until_done(
+            partial(versioning_clients.verify_final_state, store, version_history, cluster)
+        )
 
 
 async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
@@ -257,12 +259,14 @@ async def _repair(cluster: SimCluster) -> None:
         raise Unavailable("OldRing", "the proxy has not heard of the newest ring")
     for range_id in sorted({r for node in cluster.nodes for r in node.device().ranges()}):
         replicas = epoch.primaries(epoch.partition(range_id), epoch.index_replicas)
-        contents = {held(cluster.nodes[replica.id].device(), range_id) for replica in replicas}
+        contents = {
+            range_ballots(cluster.nodes[replica.id].device(), range_id) for replica in replicas
+        }
         if len(contents) > 1:
             raise Unavailable("Unrepaired", f"replicas of range {range_id.hex()} differ")
 
 
-def held(device: Device, range_id: bytes) -> tuple[tuple[bytes, bytes], ...]:
+def range_ballots(device: Device, range_id: bytes) -> tuple[tuple[bytes, bytes], ...]:
     """Return every key of a range with its ballot, as stored on one device."""
     base = rows.REGISTER_TABLE + range_id
     entries = device.index.scan(base, base + b"\xff" * 24)

@@ -48,7 +48,7 @@ class Machine:
     def __init__(self, epoch: Epoch) -> None:
         self.epoch = epoch
 
-    def keep(self, epoch: Epoch) -> None:
+    def store(self, epoch: Epoch) -> None:
         """Store a ring epoch, unless it is not newer than the current one."""
         if epoch.number > self.epoch.number:
             self.epoch = epoch
@@ -74,7 +74,7 @@ class ObjectProcess:
 
     def _start(self) -> None:
         self.server = ObjectServer(
-            self.env, KEY, {}, Placement(self.machine.epoch, self.machine.keep)
+            self.env, KEY, {}, Placement(self.machine.epoch, self.machine.store)
         )
         self._opened = []
         self._care = DeviceMaintenance(self.server, self._opened, self._usable)

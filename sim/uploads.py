@@ -91,19 +91,19 @@ class Uploader:
 
     async def _upload(self, key: ObjectName, body: bytes) -> None:
         """Upload an object with a single part, which may be small."""
-        begun = await self._ask(multipart.create_upload, key)
+        begun = await self._request(multipart.create_upload, key)
         if begun is None:
             return
         assert isinstance(begun.body, bytes)
         upload_id = parse(begun.body, "InitiateMultipartUploadResult").value("UploadId") or ""
         query = {"uploadId": upload_id, "partNumber": "1"}
-        if await self._ask(multipart.upload_part, key, query=query, body=body) is None:
+        if await self._request(multipart.upload_part, key, query=query, body=body) is None:
             return
         etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
         loop = self._cluster.loop
         operation = self._history.call("uploader", h.PUT, "/".join(key[1:3]), loop.now)
         operation.value = joined_etag(body)
-        done = await self._ask(
+        done = await self._request(
             complete.complete_upload,
             key,
             query={"uploadId": upload_id},
@@ -114,7 +114,9 @@ class Uploader:
         else:
             operation.finish(loop.now, h.OK)
 
-    async def _ask(self, handler: Handler, where: ObjectName, **options: Any) -> Response | None:
+    async def _request(
+        self, handler: Handler, where: ObjectName, **options: Any
+    ) -> Response | None:
         """Send a request to random proxies until one succeeds, or return None.
 
         Earlier attempts keep running, because their proxies do not detect that the client has left.
@@ -145,11 +147,11 @@ class Uploader:
         task: asyncio.Task[Response] = self._cluster.loop.run_as(
             proxy.name, lambda: asyncio.ensure_future(work())
         )
-        task.add_done_callback(_heard)
+        task.add_done_callback(_retrieve_exception)
         return task
 
 
-def _heard(task: asyncio.Task[Response]) -> None:
+def _retrieve_exception(task: asyncio.Task[Response]) -> None:
     """Retrieve a task's exception, because the client may have stopped waiting."""
     if not task.cancelled():
         task.exception()

@@ -78,7 +78,7 @@ class VersioningClient:
         """Enable versioning and record that operation for every name."""
         loop = self._cluster.loop
         operations = [self._history.call(self._name, ENABLE, key.name, loop.now) for key in KEYS]
-        rules = {lifecycle.ATTRIBUTE: lifecycle.kept([RULE])}
+        rules = {lifecycle.ATTRIBUTE: lifecycle.encode_rules([RULE])}
         try:
             await store.update_container(ACCOUNT, CONTAINER, {ATTRIBUTE: ENABLED, **rules})
         except (RingstackError, TimeoutError):
@@ -200,7 +200,7 @@ async def listed(store: ClusterStore, key: ObjectName) -> list[tuple[str, bytes]
     ]
 
 
-async def final_look(store: ClusterStore, history: History, cluster: SimCluster) -> None:
+async def verify_final_state(store: ClusterStore, history: History, cluster: SimCluster) -> None:
     """Record a final listing in the history and verify every version's body."""
     for key in KEYS:
         operation = history.call("final", LIST, key.name, cluster.loop.now)

@@ -245,7 +245,7 @@ class Client:
             operation.finish(self._cluster.loop.now, h.OK)
 
 
-def make_keys(rng: random.Random) -> list[ObjectName]:
+def choose_keys(rng: random.Random) -> list[ObjectName]:
     """Return a few object names in a replicated and an erasure-coded container."""
     count = rng.randint(1, 4)
     return [

@@ -23,7 +23,7 @@ NO_RESOURCE_ID = "Resource ID was not provided."  # Heat's message.
 NESTED_STACK = "(nested stack)"
 
 
-async def told(db: Connection, row: Row) -> Row:
+async def export_stack(db: Connection, row: Row) -> Row:
     """Return a stack in Heat's `abandon` and `export` format.
 
     Nested stacks appear among its resources.
@@ -40,7 +40,7 @@ async def told(db: Connection, row: Row) -> Row:
             "resource_data": resource["data"],
         }
         if resource["physical_id"] in within:
-            more = await told(db, within[resource["physical_id"]])
+            more = await export_stack(db, within[resource["physical_id"]])
             resources[resource["name"]]["resources"] = more["resources"]
     return {
         **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
@@ -50,12 +50,12 @@ async def told(db: Connection, row: Row) -> Row:
     }
 
 
-async def give_up(db: Connection, service: Service, row: Row) -> None:
+async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
     """Mark a stack and its nested stacks as deleted, leaving the physical resources."""
     tree = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     for nested in tree:
         if not nested["deleted_us"]:
-            await give_up(db, service, nested)
+            await abandon_stack(db, service, nested)
     await rows.delete(db, stacks.RESOURCES, stacks.RESOURCES.c.stack_id == row["id"])
     await exports.remove(db, row["id"])
     gone = {"action": stacks.DELETE, "status": stacks.COMPLETE, "deleted_us": service.now_us()}
@@ -114,7 +114,7 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
             "metadata": {},
             "needs": [],
             "data": {
-                **_own_data(resource, name),
+                **_adoptable_data(resource, name),
                 **({"within": resource["resources"]} if resource.get("resources") else {}),
                 admin_rights.LENT: not stack["wanted"].get("admins"),
             },
@@ -128,6 +128,6 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
     await rows.insert_all(db, stacks.RESOURCES, resource_rows)
 
 
-def _own_data(resource: Row, name: str) -> Row:
+def _adoptable_data(resource: Row, name: str) -> Row:
     data = section(resource.get("resource_data"), f"{name}.resource_data")
     return {key: value for key, value in data.items() if key not in {HELD, stacks.REJECTED}}

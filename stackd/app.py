@@ -89,5 +89,5 @@ def make_query_app(service: Service, authenticate: Authenticate, address: str) -
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(partial(query_protocol.refusal, NAMESPACE)),
+        dialect=ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
     )

@@ -69,7 +69,7 @@ async def check(
 
     Empty values and values unchanged from `before` are not checked.
     """
-    checks = await task.service.offload(_asked, design, before or {})
+    checks = await task.service.offload(_collect_checks, design, before or {})
     for (name, kind, value), constraint in checks.items():
         location = f"Parameter '{name}' is invalid"
         if not await _holds(task, kind, value, location):
@@ -78,7 +78,9 @@ async def check(
             raise TemplateFault(design.without_hidden(str(reason)), location)
 
 
-def _asked(design: ResolvedTemplate, before: Mapping[str, Any]) -> dict[tuple[str, str, str], Row]:
+def _collect_checks(
+    design: ResolvedTemplate, before: Mapping[str, Any]
+) -> dict[tuple[str, str, str], Row]:
     """Return the constraints to check, keyed by (parameter name, kind, value).
 
     Raises:

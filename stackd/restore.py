@@ -26,10 +26,14 @@ MEMBERSHIP = ("size", "gone")
 
 def order(snapshot: Row, mark: str) -> Row:
     """Build the order that restores `snapshot`, identified by `mark`."""
-    return {"id": snapshot["id"], "mark": mark, "resources": _said(snapshot["data"]["resources"])}
+    return {
+        "id": snapshot["id"],
+        "mark": mark,
+        "resources": _restore_entries(snapshot["data"]["resources"]),
+    }
 
 
-def _said(resources: Row) -> Row:
+def _restore_entries(resources: Row) -> Row:
     """Return the restore source of each resource by name.
 
     Nested stacks are described recursively, and groups include their membership.
@@ -41,7 +45,7 @@ def _said(resources: Row) -> Row:
             entries[name] = {"type": resource["type"], HELD: data[HELD]}
         elif "resources" in resource:
             members = {key: data[key] for key in MEMBERSHIP if key in data}
-            within = _said(resource["resources"])
+            within = _restore_entries(resource["resources"])
             entries[name] = {"type": resource["type"], "members": members, "resources": within}
     return entries
 
@@ -84,7 +88,7 @@ def is_unready(row: Row) -> bool:
     return MARK in row["data"] and row["action"] == "CREATE" and row["status"] != "COMPLETE"
 
 
-def made_of(entry: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
+def restore_properties(entry: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the properties that recreate a resource from its image or backup.
 
     If a later update named another source, return `properties` unchanged.

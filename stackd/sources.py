@@ -59,7 +59,7 @@ async def text_at(service: Service, owner: Row, url: str) -> str:
         reason = error.message
     except (TimeoutError, UnicodeError) as error:
         reason = "it is no text" if isinstance(error, UnicodeError) else "it takes too long"
-    raise TemplateFault(f"Could not fetch remote template {_shown(url)}: {reason}")
+    raise TemplateFault(f"Could not fetch remote template {_redacted_url(url)}: {reason}")
 
 
 @cache  # Cached because it loads all of the system's CA certificates.
@@ -67,13 +67,13 @@ def _fetcher(allow: tuple[Network, ...]) -> Fetcher:
     return Fetcher(GuardedClient(allow, ()))
 
 
-def _shown(url: str) -> str:
+def _redacted_url(url: str) -> str:
     """Return `url` without its query and credentials, which may be secret."""
     scheme, _, rest = url.partition("?")[0].partition("://")
     return f"{scheme}://{rest.rpartition('@')[2]}"[:200]
 
 
-async def asked_for(
+async def definition_from_request(
     service: Service, owner: Row, body: Row, former: StackDefinition | None = None
 ) -> tuple[StackDefinition, bool]:
     """Build a request's stack definition, fetching all files that it references.

@@ -93,7 +93,7 @@ class Blobs:
         except BaseException:
             self.drop([(blob, policy.id)])  # Any pieces already stored are useless.
             raise
-        self._cluster.heard(stamp)
+        self._cluster.observe_generation(stamp)
         return Written(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
 
     async def touch(self, extents: Sequence[Extent]) -> int:
@@ -139,7 +139,9 @@ class Blobs:
         head = wire.encode(wire.GetBlob(extent.blob, piece, 0, 1 << 40))
         frame = await HedgedRead(iter(sources), head, self._slowness, self._hedge_s).run()
         reply = wire.decode_blob_bytes(frame.head)
-        self._cluster.heard(reply.stamp)  # A copy must not appear older than its source.
+        self._cluster.observe_generation(
+            reply.stamp
+        )  # A copy must not appear older than its source.
         put = wire.PutBlob(
             extent.blob,
             piece,
@@ -149,7 +151,7 @@ class Blobs:
             extent.policy,
             self._cluster.generation,
         )
-        await self._give(target, wire.encode(put), frame.body)
+        await self._store_piece(target, wire.encode(put), frame.body)
 
     async def rebuild(self, extent: Extent, missing: Mapping[int, Target]) -> int:
         """Rebuild missing fragments from k others and return how many were stored.
@@ -165,7 +167,7 @@ class Blobs:
         codec, numbers, total = codec_of(policy), sorted(missing), extent.blob_size
         fragments = await self._env.offload(lambda: codec.restore(available, total, numbers))
         giving = [
-            self._give(
+            self._store_piece(
                 target,
                 wire.encode(
                     self._put(policy, extent.blob, NO_OWNER, number, fragments[number], total)
@@ -182,7 +184,7 @@ class Blobs:
         return len(results) - len(failures)
 
     @staticmethod
-    async def _give(target: Target, head: bytes, body: Buffer) -> None:
+    async def _store_piece(target: Target, head: bytes, body: Buffer) -> None:
         """Store a piece on one device, or raise Full or Unavailable."""
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
@@ -258,7 +260,7 @@ class Blobs:
             return Copy(next(self._candidates(policy, extent.blob, layout)), layout.pieces[0])
 
         def late(target: Target) -> None:
-            self._slowness.kept_waiting(target.device, asyncio.get_running_loop().time())
+            self._slowness.mark_slow(target.device, asyncio.get_running_loop().time())
 
         answers = await read_stretches([stretches[number] for number in missing], copy_of, late)
         for number, data in zip(missing, answers, strict=True):
@@ -401,12 +403,12 @@ class _WriteShell:
             if other is not None:
                 self._send(other)
                 return
-        status = await self._ask(send) if await self._may_send(send) else wire.FAILED
+        status = await self._put_piece(send) if await self._may_send(send) else wire.FAILED
         if status == wire.OK:
             self._writing.stored(send.piece)
         else:
             if status == wire.FULL:
-                self._slowness.no_room(device, self._loop.time())
+                self._slowness.mark_full(device, self._loop.time())
             following = self._writing.failed(send.piece, full=status == wire.FULL)
             if following is not None:
                 self._send(following)
@@ -427,7 +429,7 @@ class _WriteShell:
             async with asyncio.timeout(SLOW_S):
                 await bulk.writable()
             return True
-        self._slowness.kept_waiting(device, self._loop.time())
+        self._slowness.mark_slow(device, self._loop.time())
         if self._writing.done:
             return False
         self._send_beside(send)
@@ -442,7 +444,7 @@ class _WriteShell:
         if other is not None:
             self._send(other)
 
-    async def _ask(self, send: Send[Target]) -> int:
+    async def _put_piece(self, send: Send[Target]) -> int:
         device, _, bulk = send.device
         self._asked[send] = self._loop.call_later(SLOW_S, self._send_beside, send)
         try:
@@ -463,7 +465,7 @@ class _WriteShell:
             return
         if self._writing.done or self._writing.hopeless:
             self._future.set_result(self._writing.done)
-        elif self._writing.lacks_one and self._last is None:
+        elif self._writing.needs_last_piece and self._last is None:
             waited_s = self._loop.time() - self._began_s
             self._last = self._loop.call_later(max(LAST_S - waited_s, waited_s), self._hurry)
 
@@ -471,7 +473,7 @@ class _WriteShell:
         """Send outstanding pieces to handoffs, because one device is delaying the write."""
         for send, slow in list(self._asked.items()):
             slow.cancel()
-            self._slowness.kept_waiting(send.device.device, self._loop.time())
+            self._slowness.mark_slow(send.device.device, self._loop.time())
             self._send_beside(send)
 
     def _expire(self) -> None:

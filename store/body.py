@@ -123,7 +123,7 @@ class BodyWriter:
     def _digest(self) -> str:
         return self._md5.hexdigest() if self._hashed else ""
 
-    async def write_whole(self, body: bytes) -> StoredBody:
+    async def write_bytes(self, body: bytes) -> StoredBody:
         """Store an in-memory body that is too large to be inline, without an MD5."""
         stripes = [body[at : at + STRIPE_BYTES] for at in range(0, len(body), STRIPE_BYTES)]
         try:

@@ -97,7 +97,7 @@ class Placement:
             sets = sets[-1:]
         ids = list(dict.fromkeys(device.id for members in sets for device in members))
         if "hand-off-votes" in self._broken:
-            return self._place_loosely(partition, ids)
+            return self._compute_replicas_with_handoff(partition, ids)
         positions = tuple(tuple(ids.index(device.id) for device in members) for members in sets)
         return Replicas(
             tuple(self.targets[device_id] for device_id in ids),
@@ -105,7 +105,7 @@ class Placement:
             self.epoch.since[partition],
         )
 
-    def _place_loosely(self, partition: int, ids: list[int]) -> Replicas:
+    def _compute_replicas_with_handoff(self, partition: int, ids: list[int]) -> Replicas:
         """Count a handoff as a replica. This is a deliberate bug (mutant) for tests."""
         others = self.epoch.handoffs(partition, self.epoch.index_replicas)
         ids += [device.id for device in itertools.islice(others, 1) if device.id not in ids]
@@ -240,7 +240,7 @@ class Cluster:
             except TimeoutError:
                 return
 
-    def heard(self, generation: int) -> None:
+    def observe_generation(self, generation: int) -> None:
         """Record a device's generation, which later calls pass on to other devices."""
         self.generation = max(self.generation, generation)
 

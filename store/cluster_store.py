@@ -25,7 +25,7 @@ from store.body import BodyWriter, StoredBody, read_extents, slice_extents
 from store.capacity import HURRIED_S, Capacity
 from store.cluster import Cluster
 from store.concurrent import each
-from store.containers import Containers, Handle, policy_named
+from store.containers import Containers, Handle, find_policy
 from store.contract import (
     AttributeChange,
     Change,
@@ -154,7 +154,7 @@ class ClusterStore:
         only_new: bool = False,
     ) -> bool:
         storage_policy = (
-            None if policy is None else policy_named(self._cluster.epoch.policies, policy)
+            None if policy is None else find_policy(self._cluster.epoch.policies, policy)
         )
         return await self._containers.create(
             account, container, storage_policy, change, only_new=only_new
@@ -207,7 +207,7 @@ class ClusterStore:
             stored = await self.registers.read(_register(handle, where))
             if version_id is None:
                 return self._found(where, stored)
-            return self._found_version(where, stored, version_id, _versioning(handle, where))
+            return self._object_version(where, stored, version_id, _versioning(handle, where))
 
         missed = ""
         while True:
@@ -220,7 +220,9 @@ class ClusterStore:
             except NotFound:  # The version has since been deleted or become the newest.
                 missed = _missed(name, missed)
                 continue
-            return stored_object._replace(record=versions.whole(stored_object.record, rest.record))
+            return stored_object._replace(
+                record=versions.merge_overflow(stored_object.record, rest.record)
+            )
 
     def _found(self, where: ObjectName, stored: Stored) -> StoredObject:
         record = stored_record(stored)
@@ -230,7 +232,7 @@ class ClusterStore:
             raise _no_object(where)
         return StoredObject(where, record, stored.inline, stored.ballot)
 
-    def _found_version(
+    def _object_version(
         self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
     ) -> StoredObject:
         newest = stored_record(stored)
@@ -364,7 +366,7 @@ class ClusterStore:
             Refused: No policy has that name (NoSuchPolicy).
         """
         if name:
-            return policy_named(self._cluster.epoch.policies, name)
+            return find_policy(self._cluster.epoch.policies, name)
         return self._cluster.policies[handle.record.policy]
 
     def put_bytes(
@@ -416,7 +418,7 @@ class ClusterStore:
         handle = await self._containers.cached(where.account, where.container)
         policy = self._cluster.policies[handle.record.policy]
         writer = BodyWriter(self._env, self.blobs, policy, handle.range_id(where.space))
-        stored = await writer.write_whole(body)
+        stored = await writer.write_bytes(body)
         try:
             decision = Decision(self._env, draft, stored, check)
             return await self._commit(where, decision, series=series)
@@ -525,11 +527,11 @@ class ClusterStore:
         if not (decide.moved or decide.aside or (outcome is not None and decide.versioning)):
             return
         try:
-            await self._tidy_up(where, decide, outcome)
+            await self._clean_up(where, decide, outcome)
         except RingstackError as error:
             log.info("what a version leaves is removed later: %s", error.message)
 
-    async def _tidy_up(
+    async def _clean_up(
         self, where: ObjectName, decide: Succession, outcome: Mutated | None
     ) -> None:
         new_record = decide.made if outcome is not None else None
@@ -609,15 +611,15 @@ class ClusterStore:
                 if old.aside not in fetched:
                     raise VersionAside(old.aside)
                 rest = fetched[old.aside]
-                old = versions.whole(old, rest)
+                old = versions.merge_overflow(old, rest)
             draft = change(old)
             if unless_locked:
                 _check_unlocked(old, now_us, certain_us)
-            object_lock.check_whole(container, old.attributes, draft.attributes)
+            object_lock.check_self_contained(container, old.attributes, draft.attributes)
             object_lock.check_change(old.attributes, draft.attributes, now_us, bypass=bypass_lock)
-            if object_lock.UNTIL in old.attributes and object_lock.kept(
+            if object_lock.UNTIL in old.attributes and object_lock.lock_attributes(
                 old.attributes
-            ) != object_lock.kept(draft.attributes):
+            ) != object_lock.lock_attributes(draft.attributes):
                 if certain_us is None:
                     raise TimeNeeded
                 object_lock.check_change(
@@ -882,7 +884,7 @@ class ClusterStore:
 
         async def share(source: StoredObject) -> None:
             def decide(current: Stored) -> NewRecord | None:
-                newest, now = _named_alike(current, source.record)
+                newest, now = _version_with_same_manifest(current, source.record)
                 if now is None:
                     raise source_changed()
                 return None if now.shared else _with(current, newest, now, shared=True)
@@ -943,7 +945,7 @@ class ClusterStore:
     async def own_blobs(self, stored_object: StoredObject) -> None:
 
         def decide(current: Stored) -> NewRecord | None:
-            newest, now = _named_alike(current, stored_object.record)
+            newest, now = _version_with_same_manifest(current, stored_object.record)
             if now is None or not now.borrowed:
                 return None
             return _with(current, newest, now, borrowed=False)
@@ -1026,7 +1028,7 @@ def _versioning(handle: Handle, where: ObjectName) -> str:
     return handle.record.attributes.get(versions.ATTRIBUTE, "") if where.space == OBJECTS else ""
 
 
-def _named_alike(
+def _version_with_same_manifest(
     current: Stored, record: ObjectRecord
 ) -> tuple[ObjectRecord | None, ObjectRecord | None]:
     """Return the full record and its newest version with the manifest of `record`."""

@@ -423,7 +423,7 @@ def _no_container(container: str) -> NotFound:
     return NotFound("NoSuchContainer", f"there is no container {container!r}")
 
 
-def policy_named(epoch_policies: tuple[Policy, ...], name: str) -> Policy:
+def find_policy(epoch_policies: tuple[Policy, ...], name: str) -> Policy:
     """Return the policy with the given name or alias, ignoring case.
 
     Raises:

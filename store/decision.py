@@ -45,7 +45,11 @@ def living(record: ObjectRecord | None, now_us: int, versioning: str = "") -> li
     Expiry applies only to the current version, so older versions are unaffected.
     """
     history = versions.history(record)
-    if history and versions.is_gone(history[0], versioning) and is_over(history[0], now_us):
+    if (
+        history
+        and versions.is_removed_by_expiry(history[0], versioning)
+        and is_over(history[0], now_us)
+    ):
         return history[1:]
     return history
 
@@ -169,7 +173,7 @@ class Succession(ABC):
             version_id = version_order.new_id(new.modified_us, self._nonce)
         if (
             before is not None
-            and versions.is_gone(before, self.versioning)
+            and versions.is_removed_by_expiry(before, self.versioning)
             and is_over(before, self._now_us)
         ):
             expired = versions.alone(before)
@@ -236,7 +240,7 @@ class Succession(ABC):
             if name not in self.fetched:
                 raise VersionAside(name)
             rest, stamp = self.fetched[name]
-            newest = versions.whole(remaining[0], rest)
+            newest = versions.merge_overflow(remaining[0], rest)
             version_info = replace(newest.versions or Versions(NULL), aside="")
             remaining = [
                 replace(newest, versions=version_info, shared=True, borrowed=False),
@@ -315,7 +319,7 @@ class Decision(Succession):
         """Raise SourceChanged unless the source is still current or a kept version."""
         if not self.versioning:
             unchanged(source, None)(old)
-        elif _as_told(source) not in map(_as_told, versions.history(before)):
+        elif _comparable(source) not in map(_comparable, versions.history(before)):
             raise source_changed()
 
 
@@ -449,7 +453,7 @@ class Expiry(Succession):
             record.attributes, self._now_us
         ):
             raise PreconditionFailed("NotExpired", "a newer version does not expire yet")
-        if not versions.is_gone(record, self._versioning_of(record)):
+        if not versions.is_removed_by_expiry(record, self._versioning_of(record)):
             # The expirer does not know where to write an overflow record.
             self.under(ENABLED, {}, sys.maxsize)
             marker = Versions(NULL, marker=True)
@@ -471,7 +475,7 @@ class Expiry(Succession):
         return self.container_versioning
 
 
-def _as_told(version: ObjectRecord) -> ObjectRecord:
+def _comparable(version: ObjectRecord) -> ObjectRecord:
     """Return a version without its history and sharing flags, which may change."""
     return replace(versions.alone(version), shared=False, borrowed=False)
 

@@ -18,7 +18,7 @@ class DeviceHealth:
         self._until_s: dict[int, float] = {}
         self._full_until_s: dict[int, float] = {}
 
-    def kept_waiting(self, device: int, now_s: float) -> None:
+    def mark_slow(self, device: int, now_s: float) -> None:
         """Record that the device did not respond in time."""
         self._until_s[device] = now_s + SLOW_FOR_S
 
@@ -30,7 +30,7 @@ class DeviceHealth:
         """Return True if the device was slow recently."""
         return _holds(self._until_s, device, now_s)
 
-    def no_room(self, device: int, now_s: float) -> None:
+    def mark_full(self, device: int, now_s: float) -> None:
         """Record that the device rejected a piece because it is full."""
         self._full_until_s[device] = now_s + FULL_FOR_S
 

@@ -119,7 +119,7 @@ class ZfecCodec:
 
 
 @lru_cache(maxsize=64)
-def _make(codec: str, data: int, parity: int) -> Codec:
+def _create_codec(codec: str, data: int, parity: int) -> Codec:
     if codec == ISA_L:
         return IsalCodec(data, parity)
     if codec == ZFEC:
@@ -131,4 +131,4 @@ def _make(codec: str, data: int, parity: int) -> Codec:
 
 def codec_of(policy: Policy) -> Codec:
     """Return an erasure-coded policy's codec, or raise Refused("UnknownCodec")."""
-    return _make(policy.codec, policy.data, policy.parity)
+    return _create_codec(policy.codec, policy.data, policy.parity)

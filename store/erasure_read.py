@@ -158,7 +158,7 @@ class _Gathering:
 
     async def _collect(self, numbers: Iterator[int], *, home: bool) -> None:
         """Request fragments until there are enough, replacing failed or slow requests."""
-        self._ask(itertools.islice(numbers, self._unasked), home=home)
+        self._request_fragments(itertools.islice(numbers, self._unasked), home=home)
         while self._missing and self._asking:
             await asyncio.wait(
                 self._asking, timeout=self._hedge_s, return_when=asyncio.FIRST_COMPLETED
@@ -172,14 +172,14 @@ class _Gathering:
             following = list(itertools.islice(numbers, self._unasked if ended else 1))
             if home and not following and self._asking.keys() <= self._late:
                 return  # Pending requests may still complete while the handoffs are searched.
-            self._ask(iter(following), home=home)
+            self._request_fragments(iter(following), home=home)
 
     @property
     def _unasked(self) -> int:
         """Number of missing fragments not covered by a request that is still on time."""
         return max(0, self._missing - len(self._asking.keys() - self._late))
 
-    def _ask(self, numbers: Iterator[int], *, home: bool) -> None:
+    def _request_fragments(self, numbers: Iterator[int], *, home: bool) -> None:
         for number in numbers:
             work = self._fragment(number, home=home)
             self._asking[asyncio.get_running_loop().create_task(work)] = number
@@ -199,5 +199,5 @@ class _Gathering:
         if not home:
             targets = self._placement.blob_handoffs(self._blob, self._policy)
         frame = await HedgedRead(targets, head, self._slowness).run()
-        self._cluster.heard(wire.decode_blob_bytes(frame.head).stamp)
+        self._cluster.observe_generation(wire.decode_blob_bytes(frame.head).stamp)
         return bytes(frame.body)

@@ -51,7 +51,7 @@ class HedgedRead:
     async def run(self) -> Frame:
         """Return the first response that verifies."""
         limit = self._loop.call_later(READ_TIMEOUT_S, self._expire)
-        self._ask_next()
+        self._try_next()
         try:
             frame = await self._future
             if frame is None:
@@ -64,7 +64,7 @@ class HedgedRead:
             for target, number in self._calls:
                 target.bulk.forget(number)
 
-    def _ask_next(self) -> None:
+    def _try_next(self) -> None:
         if self._future.done():
             return
         if self._timer is not None:
@@ -85,8 +85,8 @@ class HedgedRead:
 
     def _late(self, target: Target) -> None:
         """Mark the device as slow and try the next replica concurrently."""
-        self._slowness.kept_waiting(target.device, self._loop.time())
-        self._ask_next()
+        self._slowness.mark_slow(target.device, self._loop.time())
+        self._try_next()
 
     def _answered(self, target: Target, frame: Frame) -> None:
         self._open -= 1
@@ -97,7 +97,7 @@ class HedgedRead:
             self._future.set_result(frame)
             return
         self._corrupt = self._corrupt or frame.status in {wire.OK, wire.CORRUPT}
-        self._ask_next()
+        self._try_next()
 
     @staticmethod
     def _verifies(frame: Frame) -> bool:

@@ -28,7 +28,7 @@ class NearPiece:
 
     __slots__ = ("_block_bytes", "_files", "_place", "lost")
 
-    def __init__(self, files: SharedFiles, location: wire.BlobPlace) -> None:
+    def __init__(self, files: SharedFiles, location: wire.BlobLocation) -> None:
         self._files = files
         self._place = location
         self._block_bytes = block_bytes_of(location.size, location.sums)
@@ -96,7 +96,7 @@ class NearPieces:
         if key in self._places:
             return
         if key not in self._read_once:
-            _keep(self._read_once, key, None)
+            _put_bounded(self._read_once, key, None)
             return
         del self._read_once[key]
         target = next((candidate for candidate in targets if candidate.link.near), None)
@@ -105,13 +105,15 @@ class NearPieces:
 
         def reply(frame: Frame) -> None:
             if frame.status == wire.OK:
-                _keep(self._places, key, NearPiece(self._files, wire.decode_blob_place(frame.head)))
+                _put_bounded(
+                    self._places, key, NearPiece(self._files, wire.decode_blob_place(frame.head))
+                )
 
-        call = wire.encode(wire.PlaceBlob(blob, piece))
+        call = wire.encode(wire.LocateBlob(blob, piece))
         target.link.call(wire.PLACE_BLOB, target.device, call, b"", reply)
 
 
-def _keep(cache: OrderedDict[Key, T], key: Key, value: T) -> None:
+def _put_bounded(cache: OrderedDict[Key, T], key: Key, value: T) -> None:
     cache[key] = value
     if len(cache) > PIECES_MAX:
         cache.popitem(last=False)

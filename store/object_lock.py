@@ -6,7 +6,7 @@ independent. An authorised client can explicitly bypass `GOVERNANCE`, but no cli
 
 A version has the attributes `lock:mode` and `lock:until-us` (microseconds since 1970 UTC), always
 together, and `lock:hold` ("ON"). Code that replaces a version's metadata must preserve them (see
-`kept`). A bucket with Object Lock has the attribute `s3:object-lock`, a `BucketLock`.
+`lock_attributes`). A bucket with Object Lock has the attribute `s3:object-lock`, a `BucketLock`.
 """
 
 from __future__ import annotations
@@ -105,7 +105,9 @@ def check_change(
         raise Refused("ObjectLocked", f"Retention in {old_mode} mode can only be prolonged.")
 
 
-def check_whole(bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[str, str]) -> None:
+def check_self_contained(
+    bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[str, str]
+) -> None:
     """Reject a manifest or symlink that enters a locking bucket or gains a lock.
 
     Its data belongs to other objects, which its own lock would not protect. Attributes already
@@ -117,7 +119,7 @@ def check_whole(bucket: Mapping[str, str], old: Mapping[str, str], new: Mapping[
     if ELSEWHERE.isdisjoint(new):
         return
     gained = {key for key, text in new.items() if text not in {OFF, old.get(key)}}
-    is_locking = BUCKET in bucket or bool(kept(new))
+    is_locking = BUCKET in bucket or bool(lock_attributes(new))
     if (is_locking and not gained.isdisjoint(ELSEWHERE)) or not gained.isdisjoint(KEYS):
         raise Refused(
             "BytesElsewhere",
@@ -148,7 +150,7 @@ def with_default(
     """
     if BUCKET not in bucket:
         return attributes
-    check_whole(bucket, {}, attributes)
+    check_self_contained(bucket, {}, attributes)
     if MODE in attributes:
         return attributes
     return {**attributes, **default_retention(bucket, now_us)}
@@ -173,7 +175,7 @@ def retention(mode: str, until_us: int) -> dict[str, str]:
     return {MODE: mode, UNTIL: str(-(-until_us // MILLISECOND_US) * MILLISECOND_US)}
 
 
-def kept(attributes: Mapping[str, str]) -> dict[str, str]:
+def lock_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
     """Return only the Object Lock attributes."""
     return {key: attributes[key] for key in KEYS if key in attributes}
 

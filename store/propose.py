@@ -92,7 +92,7 @@ def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
     return Blocked(above, lost, full)
 
 
-def judge_held(
+def evaluate_replies(
     replies: Mapping[int, Frame], majority: Majority, wants: Mapping[int, int]
 ) -> QuorumValue | Blocked | Fenced:
     """Evaluate the responses to a prepare or read round.
@@ -178,6 +178,6 @@ class ReadJudge:
     def judge(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
         """Evaluate the responses so far. Raise Moved if the range has moved."""
         if self.last is None or self._judged != len(replies):
-            self.last = judge_held(replies, self._majority, self._wants)
+            self.last = evaluate_replies(replies, self._majority, self._wants)
             self._judged = len(replies)
         return self.last

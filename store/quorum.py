@@ -68,7 +68,7 @@ class BlobWrite(Generic[D]):
         return len(self._stored) >= self._needed
 
     @property
-    def lacks_one(self) -> bool:
+    def needs_last_piece(self) -> bool:
         """Whether one more durable piece would complete the write."""
         return len(self._stored) + 1 == self._needed
 

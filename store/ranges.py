@@ -26,7 +26,7 @@ from store.cluster import Cluster, Target
 from store.majority import Majority
 from store.record import ListQuery
 from store.registers import Register, Registers
-from store.round import HEDGE_S, Replies, Round, ask_each, preferred
+from store.round import HEDGE_S, Replies, Round, call_each, preferred
 
 LIST_TIMEOUT_S = 10.0
 STATS_TIMEOUT_S = 1.0
@@ -244,7 +244,7 @@ class Ranges:
         totals: dict[bytes, Totals] = {}
         pause_s = AGREE_S
         while True:
-            rows = await self._ask_stats(
+            rows = await self._fetch_stats(
                 [range_id for range_id in stages if range_id not in totals]
             )
             for range_id, by_device in rows.items():
@@ -267,7 +267,7 @@ class Ranges:
             totals[range_id] = await self._count(range_id, stages[range_id])
         return [totals[range_id] for range_id, _ in ranges]
 
-    async def _ask_stats(
+    async def _fetch_stats(
         self, range_ids: Sequence[bytes]
     ) -> dict[bytes, dict[int, wire.RangeStats]]:
         """Fetch each replica's statistics, keyed by range and device."""
@@ -293,7 +293,7 @@ class Ranges:
             return all(self._answered(range_id, rows) for range_id, rows in stats_by_range.items())
 
         requests = [(target, fetch(target, call)) for target, call in by_device.values()]
-        await ask_each(requests, enough, STATS_TIMEOUT_S)
+        await call_each(requests, enough, STATS_TIMEOUT_S)
         return stats_by_range
 
     def _answered(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> bool:

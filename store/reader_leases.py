@@ -163,9 +163,9 @@ class Readers:
         task.add_done_callback(self._tasks.discard)
 
     async def _write(self, readings: Sequence[Reading]) -> None:
-        await each(readings, self._write_one, at_once=AT_ONCE)
+        await each(readings, self._write_lease, at_once=AT_ONCE)
 
-    async def _write_one(self, reading: Reading) -> None:
+    async def _write_lease(self, reading: Reading) -> None:
         word = self._env.random_bytes(8).hex()
         record = ObjectRecord(
             self._env.wall_us(), 0, word, "", {}, reading.manifest, 0, shared=True

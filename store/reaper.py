@@ -48,7 +48,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Extent, ...]).decode
 
 
-async def _nobody() -> Collection[bytes]:
+async def _no_readers() -> Collection[bytes]:
     return ()
 
 
@@ -65,7 +65,7 @@ class Reaper:
         blobs: Blobs,
         registers: Registers,
         delay_s: float = DELAY_S,
-        being_read: Callable[[], Awaitable[Collection[bytes]]] = _nobody,
+        being_read: Callable[[], Awaitable[Collection[bytes]]] = _no_readers,
         room: Capacity | None = None,
     ) -> None:
         self._env = env

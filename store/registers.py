@@ -155,15 +155,17 @@ class Registers:
             if isinstance(value, QuorumValue):
                 if (value.confirmed or "no-write-back" in self._broken) and value.complete:
                     return stored_of(value, envelope_of(value))
-                return (await self.mutate(register, _keep, needs_inline=inline)).before
+                return (await self.mutate(register, _keep_current, needs_inline=inline)).before
             waited = loop.time() - start
-            hopeless = value.lost and (waited > NO_MAJORITY_S or self._long_gone(register))
+            hopeless = value.lost and (
+                waited > NO_MAJORITY_S or self._majority_unreachable(register)
+            )
             if hopeless or waited > limits.READ_DEADLINE_S:
                 raise Unavailable("NoMajority", "no majority of the index replicas answers")
             await self._pause(tries)
             tries += 1
 
-    def _long_gone(self, register: Register) -> bool:
+    def _majority_unreachable(self, register: Register) -> bool:
         """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
         since_s = asyncio.get_running_loop().time() - NO_MAJORITY_S
@@ -204,7 +206,7 @@ class Registers:
         if isinstance(judged, Fenced):
             raise Stale(judged.stage)
         if isinstance(judged, QuorumValue):
-            self._cluster.heard(judged.generation)
+            self._cluster.observe_generation(judged.generation)
         return judged
 
     # -- Mutating ---------------------------------------------------------------------------------
@@ -294,7 +296,7 @@ class Registers:
         _check_size(new, body)
         head = _accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
         work = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
-        self._cluster.env.step_aside()
+        self._cluster.env.yield_cpu()
         return Sent(register, decide, ballot, new, work)
 
     async def settle(self, sent: Sent) -> Mutated:
@@ -352,8 +354,8 @@ class Registers:
                 return outcome
             if outcome.above != ZERO:
                 self._cluster.clock.observe(clock_of(outcome.above))
-            lost = bool(outcome.lost) and self._long_gone(register)
-            _give_up(outcome, attempt, loop.time() - start, lost=lost)
+            lost = bool(outcome.lost) and self._majority_unreachable(register)
+            _raise_if_hopeless(outcome, attempt, loop.time() - start, lost=lost)
             await self._pause(tries)
             tries += 1
 
@@ -370,7 +372,7 @@ class Registers:
             return Blocked(ZERO, 0, full=False)
         parent = envelope_of(value)
         current = stored_of(value, parent)
-        done = self._own_outcome(parent, attempt)
+        done = self._already_applied(parent, attempt)
         new, refusal = (None, None) if done else _decided(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
@@ -416,14 +418,14 @@ class Registers:
         replies = await Round(
             targets, wire.PREPARE_SERIES, lambda _: head, enough=majority.granted
         ).run(timeout_s=HEDGE_S)
-        judged = propose.judge_held(replies, majority, {})
+        judged = propose.evaluate_replies(replies, majority, {})
         if isinstance(judged, QuorumValue):
-            self._cluster.heard(judged.generation)
+            self._cluster.observe_generation(judged.generation)
             series.granted(ballot, judged, stage=stage, config=config)
         else:
             series.until_s = asyncio.get_running_loop().time() + AGAIN_S
 
-    def _own_outcome(self, parent: Envelope, attempt: _Attempt) -> bool:
+    def _already_applied(self, parent: Envelope, attempt: _Attempt) -> bool:
         """Return True if the lineage contains this request's earlier accept."""
         if not attempt.request_id or "no-lineage" in self._broken:
             return False
@@ -487,11 +489,11 @@ class Registers:
             first=first, hedge_s=HEDGE_S, timeout_s=ROUND_TIMEOUT_S
         )
         wants = dict.fromkeys(range(len(targets)), attempt.want)
-        judged = propose.judge_held(replies, majority, wants)
+        judged = propose.evaluate_replies(replies, majority, wants)
         if isinstance(judged, Fenced):
             raise _fenced_at(judged, attempt)
         if isinstance(judged, QuorumValue):
-            self._cluster.heard(judged.generation)
+            self._cluster.observe_generation(judged.generation)
             if judged.floor and self._has_older_copies(replicas, register, replies):
                 return Blocked(ZERO, 0, full=False)
         return judged
@@ -558,7 +560,7 @@ class Registers:
         soon.
         """
         targets, majority, _ = replicas
-        granted = _one_granted if "write-quorum-1" in self._broken else majority.granted
+        granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
         first = preferred(targets, majority, 0) if lone else None
         work = Round(targets, operation, lambda _: head, body=body, enough=granted)
         work.begin(
@@ -581,7 +583,7 @@ class Registers:
         """
         replies = await work.end()
         if work.enough(replies):
-            work.tell_rest()
+            work.notify_rest()
             return None
         propose.check_placed(replies)
         if any(frame.status == wire.LATE for frame in replies.values()):
@@ -626,7 +628,7 @@ def _accept_head(
     )
 
 
-def _one_granted(replies: Replies) -> bool:
+def _any_granted(replies: Replies) -> bool:
     """Treat one replica as a majority. This is a deliberate bug (mutant) for tests."""
     return any(frame.status == wire.OK for frame in replies.values())
 
@@ -651,7 +653,7 @@ def _check_size(new: NewRecord, body: bytes) -> None:
         )
 
 
-def _keep(current: Stored) -> None:
+def _keep_current(current: Stored) -> None:
     """Return None, so that the mutation only confirms the current record."""
     del current
 
@@ -673,7 +675,7 @@ def _fenced_at(judged: Fenced, attempt: _Attempt) -> Unavailable:
     return Stale(judged.stage)
 
 
-def _give_up(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool) -> None:
+def _raise_if_hopeless(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool) -> None:
     """Raise if a blocked mutation must not be retried."""
     if outcome.full:
         raise Full("InsufficientStorage", "the devices of this name have no room left")

@@ -112,7 +112,7 @@ class Round:
         else:
             self._timer = self._loop.call_later(timeout_s, self._finish)
         for position in initial:
-            self._ask(position, at_once=at_once)
+            self._send(position, at_once=at_once)
 
     async def end(self) -> Replies:
         """Wait for the round to end and return the responses, by position."""
@@ -126,14 +126,14 @@ class Round:
                 target.link.forget(number)
         return self.replies
 
-    def tell_rest(self) -> None:
+    def notify_rest(self) -> None:
         """Queue the message for the replicas not yet contacted, expecting no response."""
         operation, heads, body = self._message
         for position in self._unasked:
             target = self.targets[position]
             target.link.tell(operation, target.device, heads(position), body)
 
-    def _ask(self, position: int, *, at_once: bool = False) -> None:
+    def _send(self, position: int, *, at_once: bool = False) -> None:
         operation, heads, body = self._message
         target = self.targets[position]
 
@@ -149,7 +149,7 @@ class Round:
         """Hedge to the remaining replicas, and reuse the timer for the final timeout."""
         self._note_slow()
         self._timer = self._loop.call_later(self._rest_s, self._finish)
-        self._ask_rest()
+        self._send_to_rest()
 
     @property
     def _silent(self) -> list[Target]:
@@ -162,10 +162,10 @@ class Round:
         for target in self._silent:
             note_slow(target, now_s)
 
-    def _ask_rest(self) -> None:
+    def _send_to_rest(self) -> None:
         unasked, self._unasked = self._unasked, []
         for position in unasked:
-            self._ask(position)
+            self._send(position)
 
     def _answered(self, position: int, frame: Frame) -> None:
         if self._future.done():
@@ -178,7 +178,7 @@ class Round:
             return
         asked_all_answered = len(self.replies) + len(self._unasked) == len(self.targets)
         if self._unasked and (frame.status != wire.OK or asked_all_answered):
-            self._ask_rest()  # Their responses may arrive synchronously.
+            self._send_to_rest()  # Their responses may arrive synchronously.
         if len(self.replies) == len(self.targets):
             self._finish()
         elif not self._future.done() and (
@@ -246,7 +246,7 @@ def note_slow(target: Target, now_s: float) -> None:
     target.link.slow_until_s[target.device] = now_s + SLOW_FOR_S
 
 
-async def ask_each(
+async def call_each(
     calls: Sequence[tuple[Target, Coroutine[Any, Any, None]]],
     enough: Callable[[], bool],
     timeout_s: float,

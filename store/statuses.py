@@ -13,11 +13,11 @@ ANSWER_S = 2.0
 async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
     """Return the status of every device that responds promptly, in any order."""
     processes = {target.link: target for target in cluster.targets}
-    by_process = await asyncio.gather(*map(_ask, processes.values()))
+    by_process = await asyncio.gather(*map(_fetch_statuses, processes.values()))
     return [status for statuses in by_process for status in statuses]
 
 
-async def _ask(target: Target) -> list[wire.DeviceStatus]:
+async def _fetch_statuses(target: Target) -> list[wire.DeviceStatus]:
     try:
         async with asyncio.timeout(ANSWER_S):
             frame = await target.link.ask(wire.STATUS, target.device, b"")

@@ -13,7 +13,7 @@ from objectd import wire
 from store.cluster import Cluster, Target
 from store.layout import layout_of
 from store.record import Extent
-from store.round import ask_each
+from store.round import call_each
 
 TOUCH_TIMEOUT_S = 10.0
 BLOBS_AT_ONCE = 5_000  # Per call.
@@ -50,7 +50,7 @@ class _Touch:
             extent.blob: placement.blob_targets(extent.blob, policies[extent.policy])
             for extent in self._extents
         }
-        await self._ask(homes, silent=1)
+        await self._touch_all(homes, silent=1)
         missing = self._missing()
         if missing:
             anywhere: dict[bytes, tuple[Target, ...]] = {}
@@ -58,11 +58,11 @@ class _Touch:
                 silent = (t for t in homes[extent.blob] if t.device not in self._answered)
                 others = placement.blob_handoffs(extent.blob, policies[extent.policy])
                 anywhere[extent.blob] = (*silent, *others)
-            await self._ask(anywhere)
+            await self._touch_all(anywhere)
             missing = self._missing()
         if missing:
             raise Unavailable("NotTouched", f"too few copies of {len(missing)} blobs answer")
-        self._cluster.heard(self._stamp)
+        self._cluster.observe_generation(self._stamp)
         return self._stamp
 
     def _missing(self, silent: int = 0) -> list[Extent]:
@@ -75,7 +75,9 @@ class _Touch:
             < layout_of(policies[extent.policy], extent.blob_size).needed
         ]
 
-    async def _ask(self, targets_of: dict[bytes, tuple[Target, ...]], silent: int = 0) -> None:
+    async def _touch_all(
+        self, targets_of: dict[bytes, tuple[Target, ...]], silent: int = 0
+    ) -> None:
         """Touch blobs on their targets until all respond or enough have.
 
         Up to `silent` slow devices per blob are not waited for.
@@ -84,10 +86,10 @@ class _Touch:
         for blob, targets in targets_of.items():
             for target in targets:
                 by_device.setdefault(target.device, (target, []))[1].append(blob)
-        calls = [(target, self._ask_one(target, ids)) for target, ids in by_device.values()]
-        await ask_each(calls, lambda: not self._missing(silent), TOUCH_TIMEOUT_S)
+        calls = [(target, self._touch_device(target, ids)) for target, ids in by_device.values()]
+        await call_each(calls, lambda: not self._missing(silent), TOUCH_TIMEOUT_S)
 
-    async def _ask_one(self, target: Target, blobs: list[bytes]) -> None:
+    async def _touch_device(self, target: Target, blobs: list[bytes]) -> None:
         head = wire.encode(wire.TouchCall(blobs))
         frame = await target.link.ask(wire.TOUCH, target.device, head)
         self._answered.add(target.device)

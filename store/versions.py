@@ -58,7 +58,7 @@ def put_aside(record: ObjectRecord, name: str) -> ObjectRecord:
     return replace(record, attributes=short, versions=version_info, **cleared)
 
 
-def whole(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
+def merge_overflow(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
     """Merge a version with its overflow record. Later changes take precedence."""
     attributes = _long(rest) | version.attributes
     return replace(
@@ -124,7 +124,7 @@ def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> Obj
     return replace(new, versions=Versions(version_id, marker, older, count + 1, size + old.size))
 
 
-def is_gone(expired: ObjectRecord, versioning: str) -> bool:
+def is_removed_by_expiry(expired: ObjectRecord, versioning: str) -> bool:
     """Return True if expiry permanently removes this version under `versioning`.
 
     Expiry acts like a DELETE without a version ID. It removes only the null version, and only while

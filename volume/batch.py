@@ -60,7 +60,7 @@ class Batch:
         """Whether the batch has no capacity for another block."""
         return len(self.slots) >= self.blocks_max
 
-    def room(self, block: int, count: int) -> bool:
+    def can_write(self, block: int, count: int) -> bool:
         """Return True if `write` may be called with this run."""
         if any(block < low + size and low < block + count for low, size in self.zeros):
             return False
@@ -86,7 +86,7 @@ class Batch:
             slot = slots.setdefault(block + number, len(slots))
             self.data[slot * BLOCK_BYTES : (slot + 1) * BLOCK_BYTES] = piece
 
-    def room_for_zeros(self, block: int, count: int) -> bool:
+    def can_zero(self, block: int, count: int) -> bool:
         """Return True if `zero` may be called with this run."""
         if len(self.zeros) + STRETCHES_MAX > ZERO_RUNS_MAX or count > COUNT_MAX:
             return False

@@ -52,7 +52,7 @@ class Run(NamedTuple):
         return holds_data(self.place)
 
 
-def place_of(object_number: int, offset: int) -> int:
+def address_of(object_number: int, offset: int) -> int:
     """Return the address of the block at `offset` in a log object."""
     return object_number << OFFSET_BITS | offset
 

@@ -257,7 +257,7 @@ class LogDisk:
         try:
             data = await self._writer.read(first, count)
         except Corrupt:
-            await self._check_place()
+            await self._check_ownership()
             raise
         self._window.follow(first, count, -(-self.size // BLOCK_BYTES))
         skip = offset - first * BLOCK_BYTES
@@ -275,7 +275,7 @@ class LogDisk:
 
     async def _look(self) -> None:
         now_s = asyncio.get_running_loop().time()
-        await self._check_place()
+        await self._check_ownership()
         self._confirmed_s = now_s
 
     def _looked(self, task: asyncio.Task[None]) -> None:
@@ -283,7 +283,7 @@ class LogDisk:
         if not task.cancelled():
             task.exception()  # Mark the exception as retrieved. The waiters receive it.
 
-    async def _check_place(self) -> None:
+    async def _check_ownership(self) -> None:
         """Raise Fenced, permanently, if the volume was taken over or deleted.
 
         Missing data may have been collected by a later attachment.

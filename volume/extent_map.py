@@ -50,7 +50,7 @@ class ExtentMap:
             return holds_data(self.place(block))
         return any(
             leaf is not None and bool(data_mask(leaf.places(low, low + size)).any())
-            for leaf, low, size, _ in self._cut_known(block, count)
+            for leaf, low, size, _ in self._cut_sparse(block, count)
         )
 
     def _cut(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
@@ -65,7 +65,7 @@ class ExtentMap:
     def runs(self, block: int, count: int) -> Iterator[Run]:
         """Yield the merged runs of a range in order, expanding one leaf at a time."""
         last: Run | None = None
-        for leaf, low, size, number in self._cut_known(block, count):
+        for leaf, low, size, number in self._cut_sparse(block, count):
             first = number * self.leaf_blocks + low
             if leaf is None:
                 leaf_runs = [Run(first, size, NEVER)]
@@ -82,7 +82,7 @@ class ExtentMap:
         if last is not None:
             yield last
 
-    def _cut_known(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
+    def _cut_sparse(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
         """Act like `_cut`, but merge leafless spans if spans outnumber the leaves."""
         if count // self.leaf_blocks <= len(self.leaves) + 1:
             yield from self._cut(block, count)
@@ -104,9 +104,9 @@ class ExtentMap:
     def assign(self, block: int, count: int, address: int) -> Displaced:
         """Map a run to consecutive addresses or to a hole; return the displaced blocks."""
         if count == 1:
-            return self._assign_one(block, address)
+            return self._assign_block(block, address)
         displaced: Displaced = {}
-        cut = self._cut if holds_data(address) else self._cut_known
+        cut = self._cut if holds_data(address) else self._cut_sparse
         for leaf, low, size, number in list(cut(block, count)):
             if leaf is None:
                 if holds_data(address):
@@ -126,7 +126,7 @@ class ExtentMap:
         self.dirty.add(number)
         return leaf
 
-    def _assign_one(self, block: int, address: int) -> Displaced:
+    def _assign_block(self, block: int, address: int) -> Displaced:
         number, low = divmod(block, self.leaf_blocks)
         leaf = self.leaves.get(number)
         if leaf is None:

@@ -27,7 +27,7 @@ class Member(NamedTuple):
     snapshot: str
 
 
-class _Seen(NamedTuple):
+class _Observation(NamedTuple):
     state: State
     end: LogEnd
 
@@ -61,9 +61,9 @@ async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> lis
     raise UnknownOutcome("Contended", "the volumes of the group keep being written")
 
 
-async def _see(site: VolumeContext, member: Member, load: Load) -> _Seen:
+async def _see(site: VolumeContext, member: Member, load: Load) -> _Observation:
     state = await load(member.volume)
-    return _Seen(state, await find_end(site, state))
+    return _Observation(state, await find_end(site, state))
 
 
 async def _drop(site: VolumeContext, member: Member) -> None:
@@ -72,7 +72,7 @@ async def _drop(site: VolumeContext, member: Member) -> None:
     )
 
 
-async def _pin(site: VolumeContext, member: Member, observation: _Seen) -> Pin:
+async def _pin(site: VolumeContext, member: Member, observation: _Observation) -> Pin:
     """Pin exactly the observed log end, or raise Conflict("Passed") if unsafe now."""
     old, end = observation
     now_us = site.env.wall_us()

@@ -57,7 +57,7 @@ class KeyStore(Protocol):
         ...
 
 
-class _Held(msgspec.Struct, frozen=True):
+class _KeyRecord(msgspec.Struct, frozen=True):
     key: bytes
     users: frozenset[str]
 
@@ -67,25 +67,25 @@ class MemoryKeys:
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._keys: dict[str, _Held] = {}
+        self._keys: dict[str, _KeyRecord] = {}
 
     async def make(self, key_id: str, user: str) -> None:
         if key_id not in self._keys:
-            self._keys[key_id] = _Held(self._env.random_bytes(KEY_BYTES), frozenset())
+            self._keys[key_id] = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset())
         await self.share(key_id, user)
 
     async def get(self, key_id: str) -> bytes:
-        return self._held(key_id).key
+        return self._record(key_id).key
 
-    def _held(self, key_id: str) -> _Held:
+    def _record(self, key_id: str) -> _KeyRecord:
         record = self._keys.get(key_id)
         if record is None:
             raise _absent(key_id)
         return record
 
     async def share(self, key_id: str, user: str) -> None:
-        record = self._held(key_id)
-        self._keys[key_id] = _Held(record.key, record.users | {user})
+        record = self._record(key_id)
+        self._keys[key_id] = _KeyRecord(record.key, record.users | {user})
 
     async def release(self, key_id: str, user: str) -> None:
         record = self._keys.get(key_id)
@@ -93,7 +93,7 @@ class MemoryKeys:
             return
         users = record.users - {user}
         if users:
-            self._keys[key_id] = _Held(record.key, users)
+            self._keys[key_id] = _KeyRecord(record.key, users)
         else:
             del self._keys[key_id]
 
@@ -108,7 +108,7 @@ class StoreKeys:
         self._keyring = Keyring(directory)
         self._keyring.load()
 
-    async def _load(self, key_id: str) -> tuple[_Held, str]:
+    async def _load(self, key_id: str) -> tuple[_KeyRecord, str]:
         """Return a key that has users, and the tag of its object.
 
         Raises:
@@ -124,7 +124,7 @@ class StoreKeys:
             raise _absent(key_id)
         return record, piece.tag
 
-    def _opened(self, key_id: str, sealed: bytes) -> _Held:
+    def _opened(self, key_id: str, sealed: bytes) -> _KeyRecord:
         mark, rest = sealed[:PRINT_BYTES], sealed[PRINT_BYTES:]
         if mark not in self._keyring.keys:
             self._keyring.load()
@@ -133,11 +133,11 @@ class StoreKeys:
             if key is None:
                 raise InvalidTag
             raw = key.cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], _bound(key_id))
-            return msgspec.msgpack.decode(raw, type=_Held)
+            return msgspec.msgpack.decode(raw, type=_KeyRecord)
         except (InvalidTag, msgspec.MsgspecError, ValueError):
             raise Corrupt("BadKey", f"key {key_id} does not verify") from None
 
-    def _sealed(self, key_id: str, record: _Held) -> bytes:
+    def _sealed(self, key_id: str, record: _KeyRecord) -> bytes:
         self._keyring.reload_if_changed()
         key = self._keyring.primary
         assert key is not None
@@ -149,7 +149,7 @@ class StoreKeys:
         )
 
     async def make(self, key_id: str, user: str) -> None:
-        record = _Held(self._env.random_bytes(KEY_BYTES), frozenset({user}))
+        record = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset({user}))
         sealed = self._sealed(_checked(key_id), record)
         try:
             await self._objects.add(ROOM, key_id, sealed, MARK)
@@ -183,7 +183,7 @@ class StoreKeys:
         while True:
             record, tag = await self._load(key_id)
             users = change(record.users)
-            updated = _Held(record.key if users else b"", users)
+            updated = _KeyRecord(record.key if users else b"", users)
             try:
                 await self._objects.swap(ROOM, key_id, self._sealed(key_id, updated), tag)
             except PreconditionFailed:

@@ -174,7 +174,7 @@ class Log:
         if not self._queue:
             _wake(self._room)
 
-    async def room(self, timeout_s: float) -> None:
+    async def wait_for_capacity(self, timeout_s: float) -> None:
         """Wait until the queue is empty. May raise Fenced, Full or Unavailable."""
         while self._queue:
             self.check()

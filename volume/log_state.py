@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from volume.block_address import HOLE, Places, place_of, runs_of
+from volume.block_address import HOLE, Places, address_of, runs_of
 from volume.entry import END, MOVE, Entry, Written
 from volume.extent_map import ExtentMap
 from volume.space_accounting import Ledger
@@ -44,7 +44,7 @@ class Progress:
         self.time_us = entry.time_us
 
     def _write(self, run: Written, number: int) -> None:
-        displaced = self.map.assign(run.block, run.length, place_of(number, run.offset))
+        displaced = self.map.assign(run.block, run.length, address_of(number, run.offset))
         if run.offset != HOLE:
             self.ledger.gained(number, run.length)
         if displaced:
@@ -83,7 +83,7 @@ def still_there(
     for run in runs:
         if run.offset == HOLE:
             continue
-        first = place_of(number, run.offset)
+        first = address_of(number, run.offset)
         if run.length == 1:
             if extents.place(run.block) == first:
                 live.append((run.block, np.array([first], np.uint64)))

@@ -35,8 +35,8 @@ from volume.state import (
     Part,
     State,
     changed,
-    held,
     parts_of,
+    retained_positions,
     without_expired,
 )
 
@@ -96,11 +96,11 @@ class Maintenance:
             self._wait_for_quiet()
         self._fresh.append(entry)
         self._fresh_blocks += _changed_blocks(entry)
-        should_collect = self._looks(entry) and self._collection_due()
+        should_collect = self._is_check_due(entry) and self._collection_due()
         if self._task is None and (should_collect or self._checkpoint_due()):
             self._task = asyncio.get_running_loop().create_task(self._work())
 
-    def _looks(self, entry: Entry) -> bool:
+    def _is_check_due(self, entry: Entry) -> bool:
         """Return True every `look_every` entries.
 
         A full entry counts for a quarter of that interval.
@@ -180,7 +180,7 @@ class Maintenance:
                 elif self._collection_due():
                     await self._collect_and_rest()
                 elif len(self._small_dead) >= self._site.tuning.small_dead:
-                    await self._tidy_some()
+                    await self._delete_small_batch()
                 else:
                     return
         except RingstackError as error:
@@ -227,7 +227,7 @@ class Maintenance:
             state, free, parts = await self._name(new)
             self._highest_pin = max((pin.position for pin in state.pins), default=0)
             self._stuck_at = 0
-            await self._give_back(free)
+            await self._delete_dead(free)
             for part in parts:
                 if part.volume == self._row.volume:
                     await self._site.objects.remove(part.volume, part.name)
@@ -248,7 +248,7 @@ class Maintenance:
             state = without_expired(state, sure_us)
             checkpoints = self._kept(state, new, now_us, sure_us)
             limit = checkpoints[0].position
-            pins = [] if "no-pins" in self._site.tuning.broken else held(state)
+            pins = [] if "no-pins" in self._site.tuning.broken else retained_positions(state)
             free[:] = ledger.removable(pins, limit)
             deaths = [ledger.deaths[number] for number in free]
             new_state = changed(
@@ -324,7 +324,7 @@ class Maintenance:
             ]
         return (*retained, new)
 
-    async def _give_back(self, numbers: list[int]) -> None:
+    async def _delete_dead(self, numbers: list[int]) -> None:
         """Delete dead entries, deferring single-block ones to idle time or small batches.
 
         Those come from clients that sync every write, and deleting them immediately would cost a
@@ -340,14 +340,14 @@ class Maintenance:
     def _wait_for_quiet(self) -> None:
         if self._quiet is None:
             loop = asyncio.get_running_loop()
-            self._quiet = loop.call_later(self._site.tuning.idle_s, self._look_for_quiet)
+            self._quiet = loop.call_later(self._site.tuning.idle_s, self._check_idle)
 
     def _stop_waiting(self) -> None:
         if self._quiet is not None:
             self._quiet.cancel()
             self._quiet = None
 
-    def _look_for_quiet(self) -> None:
+    def _check_idle(self) -> None:
         loop = asyncio.get_running_loop()
         self._quiet = None
         if self._task is None and self._is_quiet():
@@ -377,7 +377,7 @@ class Maintenance:
             if self._is_quiet() and (len(self._fresh) >= least or self._checkpoint_frees_space()):
                 await self.checkpoint()
             while self._small_dead and self._is_quiet():
-                await self._tidy_some()
+                await self._delete_small_batch()
             if self._small_dead:
                 self._wait_for_quiet()
         except RingstackError as error:
@@ -385,7 +385,7 @@ class Maintenance:
         finally:
             self._task = None
 
-    async def _tidy_some(self) -> None:
+    async def _delete_small_batch(self) -> None:
         async with self._lock:
             await self._discard_some()
         await asyncio.sleep(TIDY_PAUSE_S)
@@ -459,7 +459,7 @@ class Maintenance:
         if not cargo.blocks:
             self._stuck_at = before
             return False
-        await self._queue.room(tuning.flush_timeout_s)
+        await self._queue.wait_for_capacity(tuning.flush_timeout_s)
         self.moved_blocks += cargo.blocks
         await self._queue.wait(self._queue.send(cargo), tuning.flush_timeout_s)
         # Evict them, so that they do not displace the next objects to be collected.
@@ -494,7 +494,7 @@ class Maintenance:
                 ]
                 if runs:
                     cargo = await self._mover.foreign(runs)
-                    await self._queue.room(self._site.tuning.flush_timeout_s)
+                    await self._queue.wait_for_capacity(self._site.tuning.flush_timeout_s)
                     ticket = self._queue.send(cargo)
                     await self._queue.wait(ticket, self._site.tuning.flush_timeout_s)
         extents.dirty = set(extents.leaves)

@@ -63,7 +63,7 @@ class Reader:
         cached = self._pieces.get(number)
         if cached is None:
             cached = await self._objects.find(row.volume, entry_name(row, number))
-            self._keep_piece(number, cached)
+            self._cache_piece(number, cached)
         else:
             self._pieces.move_to_end(number)
         return cached
@@ -77,9 +77,9 @@ class Reader:
         """Cache a small object just stored, which the collector at least will soon read."""
         number = entry.sequence
         name = entry_name(row, number)
-        self._keep_piece(number, Piece(row.volume, name, len(body), DATA_MARK, "", body, entry))
+        self._cache_piece(number, Piece(row.volume, name, len(body), DATA_MARK, "", body, entry))
 
-    def _keep_piece(self, number: int, piece: Piece) -> None:
+    def _cache_piece(self, number: int, piece: Piece) -> None:
         self._pieces[number] = piece
         if len(self._pieces) > self._pieces_max:
             self._near.pop(self._pieces.popitem(last=False)[0], None)

@@ -74,7 +74,7 @@ async def purge(site: VolumeContext, volume_id: str) -> None:
     if state.key_id:
         await site.keys.release(state.key_id, volume_id)
     if state.parent is not None:
-        await _let_go(site, state.parent, volume_id)
+        await _unpin_parent(site, state.parent, volume_id)
     await site.states.remove(volume_id)
     await _drop(site, volume_id)
 
@@ -155,7 +155,7 @@ async def _drop(site: VolumeContext, volume_id: str) -> None:
     raise UnknownOutcome("NotEmpty", f"volume {volume_id} keeps getting objects")
 
 
-async def _let_go(site: VolumeContext, parent: str, clone: str) -> None:
+async def _unpin_parent(site: VolumeContext, parent: str, clone: str) -> None:
     """Remove a clone's pin from its parent, and purge the parent if possible."""
     try:
         await unpin(site, parent, CLONE, clone)
@@ -171,7 +171,7 @@ async def release_parent(site: VolumeContext, volume_id: str) -> None:
     state = (await site.states.load(volume_id)).state
     if state.parent is None or needs_parent(state) or state.deleted:
         return
-    await _let_go(site, state.parent, volume_id)
+    await _unpin_parent(site, state.parent, volume_id)
     await site.states.change(volume_id, _orphaned)
 
 

@@ -239,7 +239,7 @@ def grown(state: State, size: int) -> State:
     return state if size == state.size else changed(state, size=size)
 
 
-def held(state: State) -> list[RetainedPosition]:
+def retained_positions(state: State) -> list[RetainedPosition]:
     """Return the pinned positions, which object deletion must keep readable."""
     return [RetainedPosition(pin.position, pin.checkpoint.position) for pin in state.pins]
 

@@ -15,7 +15,7 @@ from volume.branch import entry_name
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
 from volume.space_accounting import RetainedPosition
-from volume.state import Pin, changed, held, without_pin
+from volume.state import Pin, changed, retained_positions, without_pin
 
 log = logging.getLogger("ringstack.volume")
 
@@ -52,7 +52,7 @@ async def _delete_released_objects(site: VolumeContext, volume_id: str, pin: Pin
     if state.deleted or pin.position >= limit:
         return
     recovered = await site.recovery.at(state, state.newest, state.newest.position)
-    ledger, other_pins = recovered.progress.ledger, held(state)
+    ledger, other_pins = recovered.progress.ledger, retained_positions(state)
     # The ledger also lists objects that earlier checkpoints have deleted; skip those.
     skipped = ledger.removable(
         [*other_pins, RetainedPosition(pin.position, pin.checkpoint.position)], limit

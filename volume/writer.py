@@ -138,8 +138,8 @@ class Writer:
         if not any(zero for _, _, zero in cut):
             self.put_now(block, data)
             return
-        room = self._open.room(block, len(data) // BLOCK_BYTES)
-        if not (room and self._open.room_for_zeros(block, len(data) // BLOCK_BYTES)):
+        room = self._open.can_write(block, len(data) // BLOCK_BYTES)
+        if not (room and self._open.can_zero(block, len(data) // BLOCK_BYTES)):
             self.seal()
         for low, count, zero in cut:
             if zero:
@@ -151,7 +151,7 @@ class Writer:
 
     def put_now(self, block: int, data: memoryview) -> None:
         """Buffer at most one batch of blocks without waiting."""
-        if not self._open.room(block, len(data) // BLOCK_BYTES):
+        if not self._open.can_write(block, len(data) // BLOCK_BYTES):
             self.seal()
         self._open.write(block, data)
         self._taken(block, len(data), data)
@@ -162,7 +162,7 @@ class Writer:
         for low in range(0, count, step):
             number = min(step, count - low)
             await self._ready()
-            if not self._open.room_for_zeros(block + low, number):
+            if not self._open.can_zero(block + low, number):
                 self.seal()
             self._open.zero(block + low, number)
             self._taken(block + low, number * BLOCK_BYTES, None)
@@ -174,7 +174,7 @@ class Writer:
 
     async def _ready(self) -> None:
         """Wait while too much data is buffered."""
-        await self.log.room(self._tuning.flush_timeout_s)
+        await self.log.wait_for_capacity(self._tuning.flush_timeout_s)
 
     def _taken(self, block: int, length: int, data: memoryview | None) -> None:
         if self.journal is not None:

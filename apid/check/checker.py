@@ -15,7 +15,7 @@ from apid.check.compare import Difference, compare, lasting
 from apid.check.gather import gather
 from apid.check.repair import MENDERS, Services
 from core import limits
-from core.api.app import refusal
+from core.api.app import error_response
 from core.api.fault import JSON, Fault
 from core.errors import RingstackError
 from core.http.server import Handler, Request, Response
@@ -80,7 +80,7 @@ class Checker:
         )
         return CheckResult(tuple(differences), tuple(gathered.notes), looked)
 
-    async def mend(self, request: RepairRequest) -> RepairResult:
+    async def repair(self, request: RepairRequest) -> RepairResult:
         """Check again, and repair the requested differences that still exist."""
         mended: list[Difference] = []
         failed: list[str] = []
@@ -105,13 +105,13 @@ class Checker:
                 return await others(request)
             caller = caller_of(request)
             if caller is None or caller.node:
-                return refusal(Fault(403, "Ask on the machine that has the control plane."))
+                return error_response(Fault(403, "Ask on the machine that has the control plane."))
             try:
                 return Response(200, [JSON], msgspec.json.encode(await self._answer(request)))
             except msgspec.MsgspecError as error:
-                return refusal(Fault(400, f"The request cannot be read: {error}"))
+                return error_response(Fault(400, f"The request cannot be read: {error}"))
             except RingstackError as error:
-                return refusal(Fault(503, error.message))
+                return error_response(Fault(503, error.message))
 
         return handle
 
@@ -119,4 +119,4 @@ class Checker:
         if request.method == "GET":
             return await self.look()
         raw = await request.body.read_all(limits.FRAME_BYTES_MAX)
-        return await self.mend(msgspec.json.decode(raw, type=RepairRequest))
+        return await self.repair(msgspec.json.decode(raw, type=RepairRequest))

@@ -215,10 +215,10 @@ async def release_port(services: Services, about: Row) -> None:
         await services.compute.networks.release_port(db, about["id"], about["server_id"])
 
 
-async def remove_kept_port(services: Services, about: Row) -> None:
+async def remove_retained_port(services: Services, about: Row) -> None:
     """Instruct a host to remove a port that is no longer in the database."""
     async with services.write(about["id"]) as db:
-        await services.compute.networks.remove_kept(db, about["host"], about["id"])
+        await services.compute.networks.remove_retained(db, about["host"], about["id"])
 
 
 async def remove_port(services: Services, about: Row) -> None:
@@ -315,7 +315,7 @@ MENDERS: Mapping[str, Mender] = {
     "interface-addresses": show_port,
     "port-of-deleted-server": release_port,
     "port-unknown-to-server": release_port,
-    "port-unknown": remove_kept_port,
+    "port-unknown": remove_retained_port,
     "port-without-device": remove_port,
     "floating-address-without-port": drop_references_to_deleted_port,
     "server-stuck": delete_server,

@@ -126,7 +126,7 @@ class QueryApi:
     async def _new_number(self, project_id: str) -> str:
         """Assign an account number, and invalidate cached keys of the account."""
         async with self._authority.database.write() as db:
-            number = await numbers.given(db, self._authority.env, project_id)
+            number = await numbers.ensure_number(db, self._authority.env, project_id)
             await changed(db, project_id, self._authority.now_us())
         return number
 
@@ -142,7 +142,7 @@ def _check_may(
     if action == "GetUser" and "UserName" not in parameters:
         return
     lent = identity.trust_id or identity.application_credential_id or holder.ends_us
-    if lent or not call.may(CHANGE if changes else SHOW):
+    if lent or not call.is_allowed(CHANGE if changes else SHOW):
         text = f"User: {identity.user_name} is not authorized to perform: iam:{action}"
         raise QueryFault("AccessDenied", text, 403)
 
@@ -164,11 +164,11 @@ async def for_stack(
     identity, operation = on_behalf(project_id, user_id, is_admin=True), IAM.operations[action]
     # Implied by the admin role.
     identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))
-    if not RequestContext(policy, identity).may(CHANGE if operation.changes else SHOW):
+    if not RequestContext(policy, identity).is_allowed(CHANGE if operation.changes else SHOW):
         raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
     try:
         async with authority.database.write() as db:
-            number = await numbers.given(db, authority.env, project_id)
+            number = await numbers.ensure_number(db, authority.env, project_id)
             if action == "CreateUser":  # The account may have just received its number.
                 await changed(db, project_id, authority.now_us())
             request = IamRequest(authority, db, KeyReply("", identity), number, parameters, {})
@@ -197,5 +197,5 @@ def make_app(authority: Authority, policy: Policy, service: Service, address: st
         policy=policy,
         authenticate=sigv4_authenticator(authority, service.name),
         address=address,
-        dialect=ApiConventions(partial(query_protocol.refusal, service.namespace)),
+        dialect=ApiConventions(partial(query_protocol.error_response, service.namespace)),
     )

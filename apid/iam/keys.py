@@ -34,7 +34,7 @@ async def _keys(request: IamRequest, user: Row) -> list[Row]:
     )
 
 
-def _shown(user: Row, row: Row) -> dict[str, Any]:
+def _render_key(user: Row, row: Row) -> dict[str, Any]:
     return {
         "UserName": user["name"],
         "AccessKeyId": credentials.ec2_blob(row["blob"])["access"],
@@ -72,18 +72,18 @@ async def create(request: IamRequest) -> Result:
         "extra": {STATUS: ACTIVE, "created_us": request.authority.now_us()},
     }
     await credentials.create(request.db, request.authority.vault, row)
-    return {"AccessKey": {**_shown(user, row), "SecretAccessKey": secret}}
+    return {"AccessKey": {**_render_key(user, row), "SecretAccessKey": secret}}
 
 
 async def list_all(request: IamRequest) -> Result:
     """Handle ListAccessKeys."""
     user = await _user(request)
-    all_keys = [_shown(user, row) for row in await _keys(request, user)]
+    all_keys = [_render_key(user, row) for row in await _keys(request, user)]
     page_keys, more = request.page().of(all_keys, "AccessKeyId")
     return {"AccessKeyMetadata": page_keys, **more}
 
 
-async def _wanted(request: IamRequest) -> Row:
+async def _get_key(request: IamRequest) -> Row:
     """Return the access key that the request names, or raise Refused (NoSuchEntity)."""
     user, access = await _user(request), request.text("AccessKeyId", ACCESS)
     for row in await _keys(request, user):
@@ -94,7 +94,7 @@ async def _wanted(request: IamRequest) -> Row:
 
 async def update(request: IamRequest) -> Result:
     """Handle UpdateAccessKey, which activates or deactivates a key."""
-    row, status = await _wanted(request), request.text("Status", STATUSES)
+    row, status = await _get_key(request), request.text("Status", STATUSES)
     extra = {**row["extra"], STATUS: status}
     await rows.update(request.db, credentials.TABLE, row["id"], {"extra": extra})
     await changed(request.db, request.project_id, request.authority.now_us())
@@ -103,7 +103,7 @@ async def update(request: IamRequest) -> Result:
 
 async def delete(request: IamRequest) -> Result:
     """Handle DeleteAccessKey."""
-    await credentials.delete(request.db, await _wanted(request), request.authority.now_us())
+    await credentials.delete(request.db, await _get_key(request), request.authority.now_us())
     return None
 
 

@@ -43,7 +43,7 @@ def _built_in(name: str) -> Row:
     return {"id": name, "name": name}
 
 
-async def _wanted(request: IamRequest) -> Row:
+async def _get_policy(request: IamRequest) -> Row:
     """Return the policy with the ARN given in the request.
 
     A built-in policy has only `id` and `name`.
@@ -69,15 +69,17 @@ async def _wanted(request: IamRequest) -> Row:
     return row
 
 
-async def _own(request: IamRequest) -> Row:
+async def _get_mutable_policy(request: IamRequest) -> Row:
     """Return the request's policy, rejecting AWS managed ones with AccessDenied."""
-    row = await _wanted(request)
+    row = await _get_policy(request)
     if "path" not in row:
         raise Refused("AccessDenied", "Amazon's own policies cannot be changed.")
     return row
 
 
-def _shown(request: IamRequest, row: Row, count: int, *, whole: bool = False) -> dict[str, Any]:
+def _render_policy(
+    request: IamRequest, row: Row, count: int, *, whole: bool = False
+) -> dict[str, Any]:
     """Render a policy that has `count` attachments.
 
     If `whole` is true, include its description and tags.
@@ -101,7 +103,7 @@ def _shown(request: IamRequest, row: Row, count: int, *, whole: bool = False) ->
     return rendered
 
 
-def _shown_version(row: Row, version: Row, *, whole: bool = False) -> dict[str, Any]:
+def _render_version(row: Row, version: Row, *, whole: bool = False) -> dict[str, Any]:
     rendered = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
@@ -120,14 +122,14 @@ async def create(request: IamRequest) -> Result:
         "tags": merged({}, request.tags()),
     }
     policy_row = await policies.create(request.db, request.authority, row, request.policy())
-    return {"Policy": _shown(request, policy_row, 0, whole=True)}
+    return {"Policy": _render_policy(request, policy_row, 0, whole=True)}
 
 
 async def show(asked: IamRequest) -> Result:
     """Handle GetPolicy."""
-    row = await _wanted(asked)
+    row = await _get_policy(asked)
     counts = await policies.attachment_counts(asked.db, asked.project_id)
-    return {"Policy": _shown(asked, row, counts.get(row["id"], 0), whole=True)}
+    return {"Policy": _render_policy(asked, row, counts.get(row["id"], 0), whole=True)}
 
 
 async def list_all(request: IamRequest) -> Result:
@@ -146,27 +148,27 @@ async def list_all(request: IamRequest) -> Result:
         policy_rows = [row for row in policy_rows if row["id"] in counts]
     page_rows, more = page.of(policy_rows, "lookup")
     return {
-        "Policies": [_shown(request, row, counts.get(row["id"], 0)) for row in page_rows],
+        "Policies": [_render_policy(request, row, counts.get(row["id"], 0)) for row in page_rows],
         **more,
     }
 
 
 async def delete(request: IamRequest) -> Result:
     """Handle DeletePolicy."""
-    await policies.delete(request.db, await _own(request))
+    await policies.delete(request.db, await _get_mutable_policy(request))
     return None
 
 
 async def tag(request: IamRequest) -> Result:
     """Handle TagPolicy."""
-    row = await _own(request)
+    row = await _get_mutable_policy(request)
     await rows.update(request.db, TABLE, row["id"], {"tags": merged(row["tags"], request.tags())})
     return None
 
 
 async def untag(request: IamRequest) -> Result:
     """Handle UntagPolicy."""
-    row, keys = await _own(request), request.tag_keys()
+    row, keys = await _get_mutable_policy(request), request.tag_keys()
     left = {key: value for key, value in row["tags"].items() if key not in keys}
     await rows.update(request.db, TABLE, row["id"], {"tags": left})
     return None
@@ -174,7 +176,7 @@ async def untag(request: IamRequest) -> Result:
 
 async def list_tags(request: IamRequest) -> Result:
     """Handle ListPolicyTags."""
-    row = await _wanted(request)
+    row = await _get_policy(request)
     page_tags, more = request.page().of(render_tags(row.get("tags", {})), "Key")
     return {"Tags": page_tags, **more}
 
@@ -184,13 +186,13 @@ async def list_tags(request: IamRequest) -> Result:
 
 async def create_version(request: IamRequest) -> Result:
     """Handle CreatePolicyVersion."""
-    row, is_default = await _own(request), request.flag("SetAsDefault")
+    row, is_default = await _get_mutable_policy(request), request.flag("SetAsDefault")
     version = await policies.add_version(
         request.db, request.authority, row, request.policy(), is_default=is_default
     )
     if is_default:
         row = {**row, "default_version": version["number"]}
-    return {"PolicyVersion": _shown_version(row, version)}
+    return {"PolicyVersion": _render_version(row, version)}
 
 
 async def _versions(request: IamRequest, row: Row) -> list[Row]:
@@ -210,21 +212,21 @@ async def _version(request: IamRequest, row: Row) -> Row:
 
 async def show_version(request: IamRequest) -> Result:
     """Handle GetPolicyVersion."""
-    row = await _wanted(request)
+    row = await _get_policy(request)
     version = await _version(request, row)
-    return {"PolicyVersion": _shown_version({"default_version": 1, **row}, version, whole=True)}
+    return {"PolicyVersion": _render_version({"default_version": 1, **row}, version, whole=True)}
 
 
 async def list_versions(request: IamRequest) -> Result:
     """Handle ListPolicyVersions, newest first. The list is short, so it is not paginated."""
-    row = {"default_version": 1, **await _wanted(request)}
-    rendered = [_shown_version(row, version) for version in await _versions(request, row)]
+    row = {"default_version": 1, **await _get_policy(request)}
+    rendered = [_render_version(row, version) for version in await _versions(request, row)]
     return {"Versions": rendered, "IsTruncated": False}
 
 
 async def set_default(request: IamRequest) -> Result:
     """Handle SetDefaultPolicyVersion."""
-    row = await _own(request)
+    row = await _get_mutable_policy(request)
     version = await _version(request, row)
     await policies.set_default(request.db, request.authority, row, version["number"])
     return None
@@ -232,7 +234,7 @@ async def set_default(request: IamRequest) -> Result:
 
 async def delete_version(request: IamRequest) -> Result:
     """Handle DeletePolicyVersion."""
-    row = await _own(request)
+    row = await _get_mutable_policy(request)
     await policies.delete_version(request.db, row, (await _version(request, row))["number"])
     return None
 
@@ -242,7 +244,7 @@ async def delete_version(request: IamRequest) -> Result:
 
 async def attach(request: IamRequest, kind: str) -> Result:
     """Handle AttachUserPolicy, AttachGroupPolicy and AttachRolePolicy."""
-    holder, row = await get_entity(request, kind), await _wanted(request)
+    holder, row = await get_entity(request, kind), await _get_policy(request)
     await policies.attach(request.db, request.authority, holder, row["id"])
     await check_together(request, holder)
     return None
@@ -250,7 +252,7 @@ async def attach(request: IamRequest, kind: str) -> Result:
 
 async def detach(request: IamRequest, kind: str) -> Result:
     """Handle DetachUserPolicy, DetachGroupPolicy and DetachRolePolicy."""
-    holder, row = await get_entity(request, kind), await _wanted(request)
+    holder, row = await get_entity(request, kind), await _get_policy(request)
     await policies.detach(request.db, request.authority, holder, row["id"])
     return None
 
@@ -273,7 +275,7 @@ async def list_attached(request: IamRequest, kind: str) -> Result:
 
 async def list_holders(request: IamRequest) -> Result:
     """Handle ListEntitiesForPolicy."""
-    row = await _wanted(request)
+    row = await _get_policy(request)
     entity_filter = request.text(
         "EntityFilter", re.compile("User|Role|Group|LocalManagedPolicy|AWSManagedPolicy"), "User"
     )

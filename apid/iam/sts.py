@@ -64,7 +64,7 @@ async def caller(request: IamRequest) -> Result:
     }
 
 
-def _shown(issued: IssuedSession) -> dict[str, Any]:
+def _render_credentials(issued: IssuedSession) -> dict[str, Any]:
     return {
         "AccessKeyId": issued.access,
         "SecretAccessKey": issued.session.secret,
@@ -80,8 +80,8 @@ async def session_token(request: IamRequest) -> Result:
             "AccessDenied", "Cannot call GetSessionToken with session credentials", 403
         )
     seconds = request.number_of("DurationSeconds", SESSION_S, LEAST_S, SESSION_MAX_S)
-    issued = sessions.make(request.authority, request.holder.identity.access_key, seconds)
-    return {"Credentials": _shown(issued)}
+    issued = sessions.issue_session(request.authority, request.holder.identity.access_key, seconds)
+    return {"Credentials": _render_credentials(issued)}
 
 
 def _trust(role: Row) -> Policy:
@@ -106,7 +106,7 @@ async def assume_role(request: IamRequest) -> Result:
     is_chained = bool(request.holder.role)
     longest = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]
     seconds = request.number_of("DurationSeconds", min(ROLE_S, longest), LEAST_S, longest)
-    issued = sessions.make(
+    issued = sessions.issue_session(
         request.authority,
         request.holder.identity.access_key,
         seconds,
@@ -115,12 +115,12 @@ async def assume_role(request: IamRequest) -> Result:
         name=name,
         policy=_session_policy(request),
     )
-    account = await numbers.known(request.db, role["project_id"])
+    account = await numbers.get_number(request.db, role["project_id"])
     user = {
         "AssumedRoleId": f"{role['id']}:{name}",
         "Arn": f"arn:aws:sts::{account}:assumed-role/{role['name']}/{name}",
     }
-    return {"Credentials": _shown(issued), "AssumedRoleUser": user}
+    return {"Credentials": _render_credentials(issued), "AssumedRoleUser": user}
 
 
 async def _role(request: IamRequest, text: str) -> Row | None:

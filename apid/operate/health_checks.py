@@ -227,12 +227,12 @@ async def _devices_of(
     return [
         device_finding(statuses[device], name, path)
         if device in statuses
-        else Finding(f"device {device}", False, f"is not served{_what_to_do(path, name)}")
+        else Finding(f"device {device}", False, f"is not served{_device_advice(path, name)}")
         for device, path in paths.items()
     ]
 
 
-def _what_to_do(path: Path, daemon: str) -> str:
+def _device_advice(path: Path, daemon: str) -> str:
     """Return advice for a missing or failed device."""
     cause = f"why: `ringstack logs {daemon}`"
     if not path.is_dir():
@@ -244,7 +244,7 @@ def device_finding(status: wire.DeviceStatus, daemon: str, path: Path = Path("/"
     """Return the finding for a device that `daemon` serves from `path`."""
     name = f"device {status.path}"
     if not status.writable:
-        return Finding(name, False, f"takes no writes{_what_to_do(path, daemon)}")
+        return Finding(name, False, f"takes no writes{_device_advice(path, daemon)}")
     text = (
         f"{status.register_count} registers, {status.blob_count} blobs, "
         f"{status.log_bytes / 1e6:.0f} MB used, {status.free_bytes / 1e9:.1f} GB free"

@@ -12,7 +12,7 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.gossip import ask
+from noded.gossip import call_node
 from noded.primary import roster_of
 from ring.local import devices_of
 from ring.store import RingStore
@@ -35,7 +35,7 @@ async def standings(
         standing = None
         try:
             if await link.wait_up(ANSWER_S):
-                standing = wire.decode(await ask(link, wire.STANDING), wire.NodeStatus)
+                standing = wire.decode(await call_node(link, wire.STANDING), wire.NodeStatus)
         except RingstackError:
             standing = None
         finally:

@@ -76,7 +76,7 @@ class RebalanceMonitor:
         """The copies that future epochs will move."""
         return self._later.copies
 
-    async def stand(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
+    async def progress(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
         """Return the progress of the ring change, or None if no change is in progress.
 
         Pass `tables` to reuse device contents that were just fetched.

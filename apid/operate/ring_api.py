@@ -76,7 +76,7 @@ class RingApi:
             Route("GET", f"{top}/plan", rules.LOOK, self.plan),
             Route("DELETE", f"{top}/plan", stage, self.forget, 204),
             Route("POST", f"{top}/apply", apply, self.apply, 202, APPLIED),
-            Route("POST", f"{top}/turn-back", apply, self.turn_back, 202),
+            Route("POST", f"{top}/turn-back", apply, self.abort, 202),
             Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLED),
         ]
 
@@ -186,7 +186,7 @@ class RingApi:
         )
         return {"plan": planned.to_json() | {"moving": planned.moving}}
 
-    async def turn_back(self, call: ApiRequest) -> None:
+    async def abort(self, call: ApiRequest) -> None:
         """Roll back the ring change in progress."""
         call.allow()
         now_us = self._service.env.wall_us()

@@ -25,7 +25,7 @@ from ring.epoch import Epoch
 from ring.goal import Goal, Throttle
 from ring.local import devices_of
 from ring.new_devices import next_address
-from ring.plan import Plan, bytes_by_device, make_plan
+from ring.plan import Plan, bytes_by_device, summarize_moves
 from ring.store import RingStore
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class Planned(NamedTuple):
         }
 
 
-def check_keeper(installation: Installation) -> None:
+def check_primary_node(installation: Installation) -> None:
     """Raise Conflict unless this is the primary node and no rename is unfinished."""
     if (installation.data / RENAMING).exists():
         raise Conflict("Renaming", "a change of name or zone was cut off: `ringstack up` ends it")
@@ -100,7 +100,7 @@ def add_device(installation: Installation, requested: NewDevice, *, made: bool =
         RingstackError: The device cannot be added.
     """
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         draft = store.draft()
         number = _next_id(draft, store.current())
@@ -187,7 +187,7 @@ def device_id(draft: Draft, name_or_id: str) -> int:
 def set_weight(installation: Installation, device: str, weight: float) -> None:
     """Stage a new weight for a device; 0 drains it."""
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         draft = store.draft()
         store.write_draft(draft.with_weight(device_id(draft, device), weight))
@@ -196,7 +196,7 @@ def set_weight(installation: Installation, device: str, weight: float) -> None:
 def remove_device(installation: Installation, device: str) -> None:
     """Stage the removal of a device, which the next epochs drain first."""
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         draft = store.draft()
         store.write_draft(draft.without_device(device_id(draft, device)))
@@ -212,7 +212,7 @@ def replace_device(
         Conflict: The device cannot be replaced in its current state.
     """
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         draft, current = store.draft(), store.current()
         old_id = device_id(draft, device)
@@ -262,7 +262,7 @@ def staged_ring(store: RingStore) -> Draft:
 def discard_staged(installation: Installation) -> None:
     """Reset the draft to the current ring, or to the goal of a change in progress."""
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         draft, goal, current = store.draft(), store.goal(), store.current()
         if goal is not None:
@@ -297,7 +297,7 @@ def apply(
         Conflict: `reviewed` is given and differs from the staged changes.
     """
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         planned = plan(installation, live)
         if reviewed is not None and list(reviewed) != planned.staged:
@@ -355,7 +355,7 @@ def _sum(
     elif current is not None:
         used = {device.id: _log_bytes(installation, device) or 0 for device in current.devices}
         replica_bytes = bytes_by_device(current, used)
-    return make_plan(
+    return summarize_moves(
         (move for change in changes for move in change.moves),
         epochs=len(changes),
         pending=changes[-1].pending if changes else 0,
@@ -392,7 +392,7 @@ def set_throttle(
 ) -> Throttle:
     """Change the rate limit of data movement, or pause it. None leaves a setting unchanged."""
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         old = store.throttle()
         new = Throttle(
@@ -413,7 +413,7 @@ def turn_back(installation: Installation, now_us: int) -> None:
         Conflict: No ring change is in progress.
     """
     store = RingStore(installation.ring)
-    check_keeper(installation)
+    check_primary_node(installation)
     with store.locked():
         goal, current = store.goal(), store.current()
         if goal is None or current is None:

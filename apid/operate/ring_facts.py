@@ -58,7 +58,7 @@ def cannot_lose(epoch: Epoch | None) -> list[str]:
     return [name for name in nodes if epoch.without_majority(device_ids[name])]
 
 
-def partitions_held(epoch: Epoch | None) -> Held:
+def partition_counts(epoch: Epoch | None) -> Held:
     """Return the partition count of each device by width, or {} without an epoch."""
     if epoch is None:
         return {}

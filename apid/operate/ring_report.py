@@ -166,7 +166,7 @@ def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     width = width_of(epoch)
     rows: list[list[int]] = [[] for _ in range(width)]
     for partition in range(0, epoch.part_count, each):
-        homes = sorted(epoch.primaries(partition, width), key=_place)
+        homes = sorted(epoch.primaries(partition, width), key=_location_key)
         for row, device in zip(rows, homes, strict=True):
             row.append(device.id)
     marks = {
@@ -181,7 +181,7 @@ def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     }
 
 
-def _place(device: Device) -> tuple[int, int, str, int]:
+def _location_key(device: Device) -> tuple[int, int, str, int]:
     return device.region, device.zone, device.node, device.id
 
 
@@ -195,7 +195,7 @@ def _marked(epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each:
     cells = set()
     for partition, device in copies:
         if few or partition % each == 0:
-            homes = sorted(epoch.primaries(partition, width), key=_place)
+            homes = sorted(epoch.primaries(partition, width), key=_location_key)
             cells |= {
                 (row, partition // each)
                 for row, primary in enumerate(homes)

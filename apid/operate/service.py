@@ -107,7 +107,7 @@ class Service:
         finally:
             self.ring.forget()
 
-    async def note_space(self) -> None:
+    async def record_capacity(self) -> None:
         """Record disk usage once an hour, until cancelled.
 
         No sample is taken while a disk is unavailable, because it would appear empty.
@@ -138,7 +138,7 @@ class Service:
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
             live = lasting(live, await look(self.cluster, hurried=True))
-        stand = await self._watch.stand(live.tables)
+        stand = await self._watch.progress(live.tables)
         now = arriving(live.epoch, live.tables) if stand is not None else frozenset()
         goal = self.store.goal()
         staged = staged_changes(staged_ring(self.store), goal.draft if goal else live.epoch)

@@ -76,7 +76,7 @@ def slowest(logs: Path, count: int = COUNT_MAX) -> list[dict[str, Any]]:
     """
     lines = ((path.stem, line) for path in sorted(logs.glob("*.log")) for line in lines_of(path))
     chosen = heapq.nlargest(count, lines, key=lambda entry: entry[1][5])
-    return [_shown(daemon, line) for daemon, line in chosen]
+    return [_render_request(daemon, line) for daemon, line in chosen]
 
 
 def traced(logs: Path, request_id: str) -> dict[str, Any] | None:
@@ -99,13 +99,13 @@ def traced(logs: Path, request_id: str) -> dict[str, Any] | None:
                 elif line.startswith(b'{"why":'):
                     reasons += _decode_reasons(line).said
                 elif line.startswith(b'["'):
-                    entry = _shown(path.stem, _decode(line))
+                    entry = _render_request(path.stem, _decode(line))
             except msgspec.MsgspecError:
                 continue
     return entry and {**entry, "calls": calls, "said": reasons}
 
 
-def _shown(daemon: str, line: Line) -> dict[str, Any]:
+def _render_request(daemon: str, line: Line) -> dict[str, Any]:
     wall_us, request_id, method, path, status, took_us, peer = line
     return {
         "daemon": daemon,

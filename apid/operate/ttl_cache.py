@@ -33,7 +33,7 @@ class TtlCache(Generic[T]):
         if cached is not None and cached[0] >= now_s - self._fresh_s:
             return cached[1]
         if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._look_now())
+            self._looking = asyncio.create_task(self._refresh())
             self._tasks.add(self._looking)
             self._looking.add_done_callback(self._ended)
         looking = self._looking
@@ -47,7 +47,7 @@ class TtlCache(Generic[T]):
         """Invalidate the cache, so that later callers get a fetch started after this call."""
         self._found = self._looking = None
 
-    async def _look_now(self) -> T:
+    async def _refresh(self) -> T:
         began_s = asyncio.get_running_loop().time()
         value = await self._look()
         if self._looking is asyncio.current_task():

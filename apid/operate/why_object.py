@@ -17,7 +17,7 @@ from store.cluster import Cluster, Placement, Target
 from store.cluster_store import ClusterStore
 from store.layout import layout_of
 from store.record import Extent, ObjectName
-from store.repair.peers import ask
+from store.repair.peers import call_for_body
 
 ANSWER_S = 3.0
 BLOBS_SHOWN_MAX = 20
@@ -168,7 +168,9 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
 async def _piece(target: Target, blob: bytes, piece: int) -> str:
     head = wire.encode(wire.HaveCall([(blob, piece)]))
     try:
-        (is_present,) = wire.decode_have(await ask(target.link, wire.HAVE, target.device, head))
+        (is_present,) = wire.decode_have(
+            await call_for_body(target.link, wire.HAVE, target.device, head)
+        )
     except RingstackError:
         return "silent"
     return "good" if is_present else "absent"

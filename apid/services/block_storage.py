@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from apid.remote import Remote
 from authd.authentication import authenticator
 from authd.service import Service as Authority
-from blockd.app import PREFIX, make_app, prepare, worker_of
+from blockd.app import PREFIX, create_app, prepare, worker_of
 from blockd.rules import RULES
 from blockd.service import Service
 from blockd.volume_api import VolumeAPI
@@ -57,5 +57,5 @@ async def open_blocks(
         callbacks,
     )
     await prepare(service)
-    app = make_app(service, authenticator(authority, TYPE, PREFIX), api)
+    app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
     return Blocks(app, VolumeAPI(service), service, worker_of(service))

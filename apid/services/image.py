@@ -7,7 +7,7 @@ from authd.authentication import authenticator
 from authd.service import Service as Authority
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
-from imaged.app import PREFIX, Service, make_service, open_library
+from imaged.app import PREFIX, Service, create_service, open_library
 from imaged.metadefs import defaults
 from volume.contract import IMAGES
 
@@ -33,4 +33,4 @@ async def open_images(
         callbacks=callbacks,
     )
     await defaults.load(library)
-    return make_service(library, authenticator(authority, TYPE, PREFIX), address)
+    return create_service(library, authenticator(authority, TYPE, PREFIX), address)

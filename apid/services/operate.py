@@ -40,4 +40,4 @@ def open_operators(
     policy = Policy(RULES, installation.policy / "operate.yaml")
     service = Service(authority.env, installation, cluster, policy, apps)
     app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
-    return Operators(app, service.note_space)
+    return Operators(app, service.record_capacity)

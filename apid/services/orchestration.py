@@ -35,7 +35,7 @@ from stackd.app import (
     prepare,
     worker_of,
 )
-from stackd.cloudformation.authentication import signed_door
+from stackd.cloudformation.authentication import signature_authenticator
 from stackd.containers import Containers
 from stackd.rules import RULES
 from stackd.service import Service
@@ -139,6 +139,6 @@ async def open_stacks(
     await prepare(service)
     app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
     by_token = authenticator(authority, QUERY_TYPE, QUERY_PREFIX)
-    signed = signed_door(authority.env, by_token, partial(signer_of, authority))
+    signed = signature_authenticator(authority.env, by_token, partial(signer_of, authority))
     query_app = make_query_app(service, signed, api_url(config))
     return Stacks(app, query_app, service, worker_of(service))

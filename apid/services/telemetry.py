@@ -74,8 +74,8 @@ async def open_meters(
     address = api_url(config)
     return Meters(
         (
-            metrics.make_app(service, by_token(METRIC_TYPE, metrics.PREFIX), address),
-            alarms.make_app(service, by_token(ALARM_TYPE, alarms.PREFIX), address),
+            metrics.create_app(service, by_token(METRIC_TYPE, metrics.PREFIX), address),
+            alarms.create_app(service, by_token(ALARM_TYPE, alarms.PREFIX), address),
             prometheus.make_app(service, by_name, address),
             samples.make_app(service, by_token(SAMPLE_TYPE, samples.PREFIX), address),
         ),

@@ -12,15 +12,15 @@ from core.sql.database import Connection
 FIRST, COUNT = 10**11, 9 * 10**11
 
 
-async def known(db: Connection, project_id: str) -> str:
+async def get_number(db: Connection, project_id: str) -> str:
     """Return a project's account number, or "" if it has none yet."""
     row = await rows.by_id(db, account, project_id)
     return "" if row is None else str(row["number"])
 
 
-async def given(db: Connection, env: Env, project_id: str) -> str:
+async def ensure_number(db: Connection, env: Env, project_id: str) -> str:
     """Return a project's account number, assigning one if needed."""
-    while not (number := await known(db, project_id)):
+    while not (number := await get_number(db, project_id)):
         drawn = str(FIRST + int.from_bytes(env.random_bytes(8), "big") % COUNT)
         in_use = await rows.count(db, account, account.c.number == drawn)
         if not in_use:

@@ -46,7 +46,7 @@ class IssuedSession(NamedTuple):
     session: Session
 
 
-def make(
+def issue_session(
     authority: Service,
     parent: str,
     seconds: int,

@@ -76,7 +76,7 @@ CREATE = ObjectSchema(
 )
 
 
-def rule_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_rule(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an access rule for a response."""
     self_url = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
     return {**_plain_rule(row), "links": {"self": self_url}}
@@ -123,7 +123,7 @@ class ApplicationCredentials:
             Route("DELETE", item_path, policy_rule.format("delete"), self.delete, 204),
         ]
 
-    async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """Render an application credential without its secret."""
         self_url = call.url("v3", "users", row["user_id"], "application_credentials", row["id"])
         body = {
@@ -132,7 +132,7 @@ class ApplicationCredentials:
             "description": row["description"],
             "user_id": row["user_id"],
             "project_id": row["project_id"],
-            "expires_at": ends_shown(row["expires_us"]),
+            "expires_at": format_expiry(row["expires_us"]),
             "unrestricted": row["unrestricted"],
             "system": None,
             "roles": [
@@ -164,7 +164,7 @@ class ApplicationCredentials:
                 user_id=call.variables["user_id"],
                 **call.query.exact("name"),
             )
-            rendered = {row["id"]: await self._shown(db, call, row) for row in credential_rows}
+            rendered = {row["id"]: await self._render(db, call, row) for row in credential_rows}
         return collection(
             call,
             "application_credentials",
@@ -212,7 +212,7 @@ class ApplicationCredentials:
             own_id = identity.application_credential_id
             maker = await application_credentials.get(db, own_id) if own_id else None
             await application_credentials.create(db, row, role_ids, rules, maker)
-            body = await self._shown(db, call, row)
+            body = await self._render(db, call, row)
         return {"application_credential": {**body, "secret": secret}}
 
     async def _role_ids(
@@ -248,7 +248,7 @@ class ApplicationCredentials:
         async with self._database.read() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=False)
-            return {"application_credential": await self._shown(db, call, row)}
+            return {"application_credential": await self._render(db, call, row)}
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
         """Return the credential in the path, and authorize against its actual owner.
@@ -280,13 +280,13 @@ async def role_of(db: Connection, role_ref: dict[str, str]) -> Row:
     """
     if "id" in role_ref:
         return await roles.get(db, role_ref["id"])
-    row = await roles.named(db, "", role_ref["name"])
+    row = await roles.get_by_name(db, "", role_ref["name"])
     if row is None:
         raise bad_request(f"Could not find a role named {role_ref['name']}.")
     return row
 
 
-def ends_shown(us: int | None) -> str | None:
+def format_expiry(us: int | None) -> str | None:
     """Format an application credential's expiry in UTC without a zone suffix."""
     return None if us is None else instant(us).removesuffix("Z")
 
@@ -321,7 +321,7 @@ class AccessRules:
                 db, application_credentials.RULES, user_id=user_id, **filters
             )
             rule_rows.sort(key=application_credentials.IN_ORDER)
-        return collection(call, "access_rules", rule_rows, rule_shown, "service", "path", "method")
+        return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an access rule."""
@@ -330,7 +330,7 @@ class AccessRules:
             row = await application_credentials.get_rule(
                 db, user_id, call.variables["access_rule_id"]
             )
-        return {"access_rule": rule_shown(call, row)}
+        return {"access_rule": render_rule(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an access rule that no application credential uses."""

@@ -53,7 +53,9 @@ class RoleAssignments:
             matches = await granted(db, query, subtree)
             if query.flag("effective"):
                 matches = assignments.effective(matches, await world_of(db, matches))
-            matches = [assignment for assignment in matches if fits(assignment, query, subtree)]
+            matches = [
+                assignment for assignment in matches if matches_filters(assignment, query, subtree)
+            ]
             if call.identity.domain_id:
                 matches = await within(db, matches, call.identity.domain_id)
             names = await Names.of(db, matches) if query.flag("include_names") else None
@@ -61,7 +63,7 @@ class RoleAssignments:
         if call.request.query:
             self_url += f"?{call.request.query}"
         return {
-            "role_assignments": [shown(call, assignment, names) for assignment in matches],
+            "role_assignments": [render(call, assignment, names) for assignment in matches],
             "links": {"self": self_url, "next": None, "previous": None},
         }
 
@@ -97,7 +99,7 @@ def check_filters(query: Query) -> None:
 async def granted(
     db: Connection, query: Query, subtree: Sequence[str] | None
 ) -> Sequence[Assignment]:
-    """Return the grants that may match the filters. `fits` does the exact filtering."""
+    """Return the grants that may match the filters. `matches_filters` does the exact filtering."""
     conditions: list[sa.ColumnElement[bool]] = []
     is_effective = query.flag("effective")
     user_id, group_id = query.get("user.id"), query.get("group.id")
@@ -150,7 +152,7 @@ async def world_of(db: Connection, candidates: Sequence[Assignment]) -> Assignme
     )
 
 
-def fits(assignment: Assignment, query: Query, subtree: Sequence[str] | None) -> bool:
+def matches_filters(assignment: Assignment, query: Query, subtree: Sequence[str] | None) -> bool:
     """Return True if an assignment matches the query's filters."""
     filters = query.exact("user.id", "group.id", "role.id", "scope.domain.id", "scope.project.id")
     if "user.id" in filters and (assignment.actor, assignment.actor_id) != (
@@ -250,7 +252,7 @@ class Names:
         return body
 
 
-def shown(call: ApiRequest, assignment: Assignment, names: Names | None) -> dict[str, Any]:
+def render(call: ApiRequest, assignment: Assignment, names: Names | None) -> dict[str, Any]:
     """Render an assignment, with a link to the grant that it derives from."""
 
     def ref(kind: str, name: str) -> dict[str, Any]:

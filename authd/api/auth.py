@@ -186,9 +186,9 @@ class Auth:
         if body is None:
             began = self._views.generation
             async with self._database.read() as db:
-                rendered = await tokens.shown(db, subject, with_catalog=with_catalog)
+                rendered = await tokens.render(db, subject, with_catalog=with_catalog)
             body = msgspec.json.encode(rendered)
-            self._views.keep((token, with_catalog), body, began)
+            self._views.store((token, with_catalog), body, began)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -216,7 +216,7 @@ class Auth:
                 db, call.identity.user_id, "project", groups_of(call.identity)
             )
         enabled = [row for row in project_rows if row["enabled"]]
-        return collection(call, "projects", enabled, projects_api.shown)
+        return collection(call, "projects", enabled, projects_api.render)
 
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """List the enabled domains on which the caller has a role."""
@@ -225,7 +225,7 @@ class Auth:
                 db, call.identity.user_id, "domain", groups_of(call.identity)
             )
         enabled = [row for row in domain_rows if row["enabled"]]
-        return collection(call, "domains", enabled, domains_api.shown)
+        return collection(call, "domains", enabled, domains_api.render)
 
     async def system(self, call: ApiRequest) -> dict[str, Any]:
         """Report whether the caller has a system role."""
@@ -246,5 +246,5 @@ async def issued(
     """Issue a token and return the response that carries it."""
     async with authority.database.read() as db:
         identity = await tokens.identity_for(authority, db, proof, scope)
-        body = await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))
+        body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
     return ApiResponse(body, 201, (("X-Subject-Token", tokens.sealed(authority, identity)),))

@@ -45,10 +45,10 @@ def may_use(call: ApiRequest, row: Row) -> bool:
 
     System readers may not, because the secret would let them sign as another user.
     """
-    return call.may("identity:update_credential", credential={"user_id": row["user_id"]})
+    return call.is_allowed("identity:update_credential", credential={"user_id": row["user_id"]})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a credential, with an empty blob unless the caller may read the secret."""
     return {
         **row["extra"],
@@ -61,7 +61,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def ec2_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_ec2(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an EC2 credential for the OS-EC2 API."""
     blob = credentials.ec2_blob(row["blob"])
     access = blob["access"]
@@ -80,7 +80,7 @@ def check_project(call: ApiRequest, project_id: str | None) -> None:
 
     Otherwise a token for one project could create a long-term key for another (CVE-2026-43001).
     """
-    if project_id != call.identity.project_id and not call.may("admin_required"):
+    if project_id != call.identity.project_id and not call.is_allowed("admin_required"):
         raise forbidden("An EC2 credential is for the project that the token is scoped to.")
 
 
@@ -114,7 +114,7 @@ class Credentials:
         visible_user_ids = [
             user_id
             async for user_id in in_turns(holders, ASKED_AT_ONCE)
-            if call.may("identity:get_credential", credential={"user_id": user_id})
+            if call.is_allowed("identity:get_credential", credential={"user_id": user_id})
         ]
         async with self._database.read() as db:
             credential_rows = await credentials.of_users(db, visible_user_ids, filters.get("type"))
@@ -122,7 +122,7 @@ class Credentials:
             credentials.opened(self._vault, row)
             async for row in in_turns(credential_rows, OPENED_AT_ONCE)
         ]
-        return collection(call, "credentials", visible, shown)
+        return collection(call, "credentials", visible, render)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
@@ -147,7 +147,7 @@ class Credentials:
         async with self._database.write() as db:
             await users.get(db, row["user_id"])
             await credentials.create(db, self._vault, row)
-        return {"credential": shown(call, row)}
+        return {"credential": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a credential."""
@@ -155,7 +155,7 @@ class Credentials:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
         call.allow(credential={"user_id": row["user_id"]})
         refuse_any(call.identity)
-        return {"credential": shown(call, row)}
+        return {"credential": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a credential. The caller must also be authorized for any new owner."""
@@ -174,7 +174,7 @@ class Credentials:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await credentials.update(db, self._vault, row, changes, self._authority.now_us())
-        return {"credential": shown(call, {**row, **changes})}
+        return {"credential": render(call, {**row, **changes})}
 
     def _check_ec2(self, row: Row, changes: Row) -> None:
         """Reject changes to or from the EC2 type, or to its bindings. The keys may change."""
@@ -226,7 +226,7 @@ class Ec2Credentials:
         async with self._database.read() as db:
             await users.get(db, user_id)
             credential_rows = await credentials.of_user(db, self._vault, user_id, EC2)
-        return collection(call, "credentials", credential_rows, ec2_shown)
+        return collection(call, "credentials", credential_rows, render_ec2)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an access key and a secret for a user in a project."""
@@ -251,7 +251,7 @@ class Ec2Credentials:
             await users.get(db, user_id)
             await projects.get(db, project_id)
             await credentials.create(db, self._vault, row)
-        return {"credential": ec2_shown(call, row)}
+        return {"credential": render_ec2(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an EC2 credential by its access key."""
@@ -260,7 +260,7 @@ class Ec2Credentials:
         async with self._database.read() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
         self._check(call, row)
-        return {"credential": ec2_shown(call, row)}
+        return {"credential": render_ec2(call, row)}
 
     def _check(self, call: ApiRequest, row: Row) -> None:
         call.allow(credential={"user_id": row["user_id"]})

@@ -38,7 +38,7 @@ COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "explicit_domain_id"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a domain for a response."""
     return {
         **row["extra"],
@@ -81,7 +81,7 @@ class Domains:
         async with self._database.read() as db:
             domain_rows = await rows.filter_by(db, domains.TABLE, is_domain=True, **filters)
             domain_rows = await tags.joined(db, domain_rows)
-        return collection(call, "domains", domain_rows, shown, "name", "description")
+        return collection(call, "domains", domain_rows, render, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a domain."""
@@ -100,7 +100,7 @@ class Domains:
             await domains.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
             row["tags"] = await tags.of(db, row["id"])
-        return {"domain": shown(call, row)}
+        return {"domain": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a domain."""
@@ -108,7 +108,7 @@ class Domains:
             row = await domains.get(db, call.variables["domain_id"])
             row["tags"] = await tags.of(db, row["id"])
         call.allow(domain=row)
-        return {"domain": shown(call, row)}
+        return {"domain": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a domain."""
@@ -130,7 +130,7 @@ class Domains:
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
             changes["tags"] = await tags.of(db, row["id"])
-        return {"domain": shown(call, {**row, **changes})}
+        return {"domain": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a disabled domain and everything in it."""

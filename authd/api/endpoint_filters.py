@@ -39,7 +39,7 @@ UPDATE = ObjectSchema(
 TOP = "/v3/OS-EP-FILTER"
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an endpoint group for a response."""
     self_url = call.url("v3", "OS-EP-FILTER", "endpoint_groups", row["id"])
     return {**row, "links": {"self": self_url}}
@@ -96,7 +96,7 @@ class EndpointGroups:
         call.allow()
         async with self._database.read() as db:
             group_rows = await rows.filter_by(db, GROUPS, **call.query.exact("name"))
-        return collection(call, "endpoint_groups", group_rows, shown, "name")
+        return collection(call, "endpoint_groups", group_rows, render, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an endpoint group."""
@@ -110,7 +110,7 @@ class EndpointGroups:
         }
         async with self._database.write() as db:
             await rows.insert(db, GROUPS, row)
-        return {"endpoint_group": shown(call, row)}
+        return {"endpoint_group": render(call, row)}
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
@@ -119,7 +119,7 @@ class EndpointGroups:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an endpoint group."""
         async with self._database.read() as db:
-            return {"endpoint_group": shown(call, await self._get(db, call))}
+            return {"endpoint_group": render(call, await self._get(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an endpoint group."""
@@ -128,7 +128,7 @@ class EndpointGroups:
         async with self._database.write() as db:
             row = await self._get(db, call)
             await rows.update(db, GROUPS, row["id"], changes)
-        return {"endpoint_group": shown(call, {**row, **changes})}
+        return {"endpoint_group": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an endpoint group."""
@@ -143,13 +143,13 @@ class EndpointGroups:
             project_rows = await endpoint_filters.projects_of(
                 db, GROUP_LINKS, endpoint_group_id=row["id"]
             )
-        return collection(call, "projects", project_rows, project_api.shown, "name")
+        return collection(call, "projects", project_rows, project_api.render, "name")
 
     async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints in an endpoint group."""
         async with self._database.read() as db:
             endpoint_rows = await endpoint_filters.in_group(db, await self._get(db, call))
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         """Return the endpoint group ID and project ID in the path, or raise a 404 Fault."""
@@ -181,7 +181,7 @@ class EndpointGroups:
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
             group_rows = await endpoint_filters.groups_of(db, project["id"])
-        return collection(call, "endpoint_groups", group_rows, shown, "name")
+        return collection(call, "endpoint_groups", group_rows, render, "name")
 
 
 class ProjectEndpoints:
@@ -213,7 +213,7 @@ class ProjectEndpoints:
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
             endpoint_rows = await endpoint_filters.endpoints_of(db, project["id"])
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         call.allow()
@@ -246,4 +246,4 @@ class ProjectEndpoints:
             project_rows = await endpoint_filters.projects_of(
                 db, ENDPOINT_LINKS, endpoint_id=row["id"]
             )
-        return collection(call, "projects", project_rows, project_api.shown, "name")
+        return collection(call, "projects", project_rows, project_api.render, "name")

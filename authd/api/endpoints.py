@@ -34,7 +34,7 @@ COLUMNS = frozenset({"service_id", "interface", "url", "region_id", "enabled"})
 UNSETTABLE = frozenset({"id", "links", "region"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an endpoint for a response. `region` is the legacy name of `region_id`."""
     return {
         **row["extra"],
@@ -72,7 +72,7 @@ class Endpoints:
         filters = call.query.exact("interface", "service_id", "region_id")
         async with self._database.read() as db:
             endpoint_rows = await rows.filter_by(db, endpoints.TABLE, **filters)
-        return collection(call, "endpoints", endpoint_rows, shown, "url")
+        return collection(call, "endpoints", endpoint_rows, render, "url")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an endpoint."""
@@ -89,9 +89,9 @@ class Endpoints:
         endpoints.check_url(row["url"])
         async with self._database.write() as db:
             await self._old_region(db, attributes, row)
-            await endpoints.check_place(db, row)
+            await endpoints.check_references(db, row)
             await rows.insert(db, endpoints.TABLE, row)
-        return {"endpoint": shown(call, row)}
+        return {"endpoint": render(call, row)}
 
     async def _old_region(self, db: Connection, attributes: Row, row: Row) -> None:
         """Apply the legacy v2 `region` attribute, creating the region if it is missing."""
@@ -108,7 +108,7 @@ class Endpoints:
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-        return {"endpoint": shown(call, row)}
+        return {"endpoint": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an endpoint."""
@@ -120,11 +120,11 @@ class Endpoints:
         async with self._database.write() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
             await self._old_region(db, attributes, changes)
-            await endpoints.check_place(db, changes)
+            await endpoints.check_references(db, changes)
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await rows.update(db, endpoints.TABLE, row["id"], changes)
-        return {"endpoint": shown(call, {**row, **changes})}
+        return {"endpoint": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an endpoint."""

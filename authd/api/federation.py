@@ -10,8 +10,8 @@ from typing import Any
 import sqlalchemy as sa
 
 from authd.api.auth import groups_of, issued
-from authd.api.domains import shown as domain_shown
-from authd.api.projects import shown as project_shown
+from authd.api.domains import render as domain_shown
+from authd.api.projects import render as project_shown
 from authd.assignment.available_scopes import reachable
 from authd.federation import mapping, users
 from authd.login.scope import Scope
@@ -91,24 +91,24 @@ SERVICE_CHANGE = ObjectSchema(
 RELAY_STATE = "ss:mem:"
 
 
-def idp_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_idp(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an identity provider for a response."""
     self_url = call.url("v3", "OS-FEDERATION", "identity_providers", row["id"])
     return {**row, "links": {"self": self_url, "protocols": f"{self_url}/protocols"}}
 
 
-def mapping_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_mapping(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a mapping for a response."""
     return {**row, "links": {"self": call.url("v3", "OS-FEDERATION", "mappings", row["id"])}}
 
 
-def service_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_service_provider(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a service provider for a response."""
     self_url = call.url("v3", "OS-FEDERATION", "service_providers", row["id"])
     return {**row, "links": {"self": self_url}}
 
 
-def protocol_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_protocol(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a protocol for a response."""
     provider = call.url("v3", "OS-FEDERATION", "identity_providers", row["idp_id"])
     return {
@@ -119,7 +119,7 @@ def protocol_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-class _Named:
+class _ClientNamedResource:
     """Base for resources with client-chosen IDs: PUT creates and PATCH updates."""
 
     def __init__(self, authority: Service) -> None:
@@ -143,7 +143,7 @@ class _Named:
                 raise not_found(kind.replace("_", " "), name)
 
 
-class IdentityProviders(_Named):
+class IdentityProviders(_ClientNamedResource):
     """Operations on identity providers and their protocols."""
 
     def routes(self) -> list[Route]:
@@ -174,7 +174,7 @@ class IdentityProviders(_Named):
             filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
             provider_rows = await rows.filter_by(db, users.PROVIDERS, **filters)
-        return collection(call, "identity_providers", provider_rows, idp_shown)
+        return collection(call, "identity_providers", provider_rows, render_idp)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an identity provider, and a domain for it if none is given."""
@@ -195,11 +195,11 @@ class IdentityProviders(_Named):
             if row["domain_id"]:
                 await domains.get(db, row["domain_id"])
             else:
-                row["domain_id"] = await self._own_domain(db, row["id"])
+                row["domain_id"] = await self._create_domain(db, row["id"])
             await rows.insert(db, users.PROVIDERS, row)
-        return {IDP: idp_shown(call, row)}
+        return {IDP: render_idp(call, row)}
 
-    async def _own_domain(self, db: Connection, idp_id: str) -> str:
+    async def _create_domain(self, db: Connection, idp_id: str) -> str:
         domain_id = self._authority.new_id()
         domain = {"id": domain_id, "name": domain_id, "enabled": True, "options": {}, "extra": {}}
         text_ = f"Auto generated federated domain for Identity Provider: {idp_id}"
@@ -213,7 +213,7 @@ class IdentityProviders(_Named):
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an identity provider."""
-        return {IDP: idp_shown(call, await self._one(call, users.PROVIDERS, "idp"))}
+        return {IDP: render_idp(call, await self._one(call, users.PROVIDERS, "idp"))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an identity provider. Disabling it revokes the tokens issued through it."""
@@ -235,7 +235,7 @@ class IdentityProviders(_Named):
             await rows.update(db, users.PROVIDERS, name, changed)
             if row["enabled"] and not changed["enabled"]:
                 await self._revoke(db, name)
-        return {IDP: idp_shown(call, changed)}
+        return {IDP: render_idp(call, changed)}
 
     async def _revoke(self, db: Connection, name: str) -> None:
         await revocations.add(db, PROVIDER, name, self._authority.now_us())
@@ -253,7 +253,7 @@ class IdentityProviders(_Named):
             protocol_rows = await rows.filter_by(
                 db, users.PROTOCOLS, idp_id=call.variables["idp_id"]
             )
-        return collection(call, "protocols", protocol_rows, protocol_shown)
+        return collection(call, "protocols", protocol_rows, render_protocol)
 
     async def _protocol(self, db: Connection, call: ApiRequest) -> Row:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
@@ -280,13 +280,13 @@ class IdentityProviders(_Named):
             if await rows.filter_by(db, users.PROTOCOLS, **primary_key):
                 raise conflict(f"The protocol {row['id']} exists.")
             await rows.insert(db, users.PROTOCOLS, row)
-        return {"protocol": protocol_shown(call, row)}
+        return {"protocol": render_protocol(call, row)}
 
     async def show_protocol(self, call: ApiRequest) -> dict[str, Any]:
         """Show a protocol."""
         call.allow()
         async with self._database.read() as db:
-            return {"protocol": protocol_shown(call, await self._protocol(db, call))}
+            return {"protocol": render_protocol(call, await self._protocol(db, call))}
 
     async def change(self, call: ApiRequest) -> dict[str, Any]:
         """Update a protocol."""
@@ -299,7 +299,7 @@ class IdentityProviders(_Named):
                 await check_mapping(db, attributes["mapping_id"])
             where = (table.c.id == row["id"]) & (table.c.idp_id == row["idp_id"])
             await db.execute(sa.update(table).where(where).values(attributes))
-        return {"protocol": protocol_shown(call, {**row, **attributes})}
+        return {"protocol": render_protocol(call, {**row, **attributes})}
 
     async def remove(self, call: ApiRequest) -> None:
         """Delete a protocol."""
@@ -310,7 +310,7 @@ class IdentityProviders(_Named):
             await rows.delete(db, table, table.c.id == row["id"], table.c.idp_id == row["idp_id"])
 
 
-class Mappings(_Named):
+class Mappings(_ClientNamedResource):
     """Operations on federation mappings."""
 
     def routes(self) -> list[Route]:
@@ -328,7 +328,7 @@ class Mappings(_Named):
         call.allow()
         async with self._database.read() as db:
             mapping_rows = await rows.filter_by(db, users.MAPPINGS)
-        return collection(call, "mappings", mapping_rows, mapping_shown)
+        return collection(call, "mappings", mapping_rows, render_mapping)
 
     def _row(self, call: ApiRequest) -> Row:
         attributes = call.part(MAPPING)
@@ -348,11 +348,11 @@ class Mappings(_Named):
             if await rows.by_id(db, users.MAPPINGS, row["id"]) is not None:
                 raise conflict(f"The mapping {row['id']} exists.")
             await rows.insert(db, users.MAPPINGS, row)
-        return {MAPPING: mapping_shown(call, row)}
+        return {MAPPING: render_mapping(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a mapping."""
-        return {MAPPING: mapping_shown(call, await self._one(call, users.MAPPINGS, MAPPING))}
+        return {MAPPING: render_mapping(call, await self._one(call, users.MAPPINGS, MAPPING))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a mapping's rules."""
@@ -360,14 +360,14 @@ class Mappings(_Named):
         row = self._row(call)
         async with self._database.write() as db:
             await rows.update(db, users.MAPPINGS, row["id"], row)
-        return {MAPPING: mapping_shown(call, row)}
+        return {MAPPING: render_mapping(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a mapping."""
         await self._remove(call, users.MAPPINGS, MAPPING)
 
 
-class ServiceProviders(_Named):
+class ServiceProviders(_ClientNamedResource):
     """Operations on service providers, which are clouds that trust this one."""
 
     def routes(self) -> list[Route]:
@@ -392,7 +392,7 @@ class ServiceProviders(_Named):
             filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
             provider_rows = await rows.filter_by(db, users.SERVICES, **filters)
-        return collection(call, "service_providers", provider_rows, service_shown)
+        return collection(call, "service_providers", provider_rows, render_service_provider)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a service provider."""
@@ -410,11 +410,13 @@ class ServiceProviders(_Named):
             if await rows.by_id(db, users.SERVICES, row["id"]) is not None:
                 raise conflict(f"The service provider {row['id']} exists.")
             await rows.insert(db, users.SERVICES, row)
-        return {SERVICE: service_shown(call, row)}
+        return {SERVICE: render_service_provider(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service provider."""
-        return {SERVICE: service_shown(call, await self._one(call, users.SERVICES, SERVICE))}
+        return {
+            SERVICE: render_service_provider(call, await self._one(call, users.SERVICES, SERVICE))
+        }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service provider."""
@@ -424,7 +426,7 @@ class ServiceProviders(_Named):
             attributes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
         async with self._database.write() as db:
             await rows.update(db, users.SERVICES, row["id"], attributes)
-        return {SERVICE: service_shown(call, {**row, **attributes})}
+        return {SERVICE: render_service_provider(call, {**row, **attributes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a service provider."""

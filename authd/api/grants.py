@@ -122,10 +122,10 @@ class Grants:
         """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
             subject = await self._subject(db, call)
-            role_rows = await grants.given(
+            role_rows = await grants.direct_roles(
                 db, subject.actor, subject.target, inherited=self._inherited(call)
             )
-        return collection(call, "roles", role_rows, role_api.shown, "name")
+        return collection(call, "roles", role_rows, role_api.render, "name")
 
     async def create(self, call: ApiRequest) -> None:
         """Grant a role."""
@@ -166,7 +166,7 @@ class Grants:
                 now_us=now_us,
             )
             for user_id in await grants.users_of(db, subject.actor):
-                await application_credentials.forget_unfounded(db, user_id, now_us)
+                await application_credentials.delete_with_lost_roles(db, user_id, now_us)
 
 
 def check_domain(subject: Subject) -> None:

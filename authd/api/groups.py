@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from authd.api import users as user_api
-from authd.api.projects import own_domain
+from authd.api.projects import default_domain_id
 from authd.assignment import escalation
 from authd.credential import application_credentials
 from authd.identity import groups, users
@@ -34,7 +34,7 @@ COLUMNS = frozenset({"name", "description"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a group for a response."""
     return {
         **row["extra"],
@@ -46,9 +46,9 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def membership_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_membership(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a group in a user's group list. Memberships created through the API do not expire."""
-    return {**shown(call, row), "membership_expires_at": None}
+    return {**render(call, row), "membership_expires_at": None}
 
 
 def policy_target(row: Row) -> dict[str, Any]:
@@ -89,7 +89,7 @@ class Groups:
             filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
             group_rows = await rows.filter_by(db, groups.TABLE, **filters)
-        return collection(call, "groups", group_rows, shown, "name")
+        return collection(call, "groups", group_rows, render, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a group."""
@@ -97,7 +97,7 @@ class Groups:
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
-            "domain_id": attributes.get("domain_id") or own_domain(call.identity),
+            "domain_id": attributes.get("domain_id") or default_domain_id(call.identity),
             "name": columns["name"],
             "description": columns.get("description") or "",
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
@@ -106,14 +106,14 @@ class Groups:
         async with self._database.write() as db:
             await domains.get(db, row["domain_id"])
             await groups.create(db, row)
-        return {"group": shown(call, row)}
+        return {"group": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
         call.allow(group=policy_target(row))
-        return {"group": shown(call, row)}
+        return {"group": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a group."""
@@ -130,7 +130,7 @@ class Groups:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await groups.update(db, row, changes)
-        return {"group": shown(call, {**row, **changes})}
+        return {"group": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a group."""
@@ -159,7 +159,7 @@ class Groups:
                 if all(user[name] == value for name, value in filters.items())
                 and expiry(user["expires_us"])
             ]
-        return collection(call, "users", user_rows, user_api.shown, "name")
+        return collection(call, "users", user_rows, user_api.render, "name")
 
     async def _both(
         self, db: Connection, call: ApiRequest, *, change: bool = False
@@ -201,7 +201,9 @@ class Groups:
         Granting the roles again does not restore the credentials.
         """
         for user_id in user_ids:
-            await application_credentials.forget_unfounded(db, user_id, self._authority.now_us())
+            await application_credentials.delete_with_lost_roles(
+                db, user_id, self._authority.now_us()
+            )
 
     async def of(self, call: ApiRequest) -> dict[str, Any]:
         """List the groups of a user."""
@@ -215,4 +217,4 @@ class Groups:
                 if filters.get("name", group["name"]) == group["name"]
                 and (not scope_domain_id or group["domain_id"] == scope_domain_id)
             ]
-        return collection(call, "groups", group_rows, membership_shown, "name")
+        return collection(call, "groups", group_rows, render_membership, "name")

@@ -17,7 +17,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a role for use in an inference rule."""
     links = {"self": call.url("v3", "roles", row["id"])}
     return {"id": row["id"], "name": row["name"], "links": links}
@@ -51,8 +51,8 @@ class Inferences:
             prior = await roles.get(db, call.variables["prior_role_id"])
             implied = await roles.implied_by(db, prior["id"])
         inference = {
-            "prior_role": shown(call, prior),
-            "implies": [shown(call, row) for row in implied],
+            "prior_role": render(call, prior),
+            "implies": [render(call, row) for row in implied],
         }
         return {
             "role_inference": inference,
@@ -67,7 +67,7 @@ class Inferences:
     def _inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
         self_url = call.url("v3", "roles", prior["id"], "implies", implied["id"])
         return {
-            "role_inference": {"prior_role": shown(call, prior), "implies": shown(call, implied)},
+            "role_inference": {"prior_role": render(call, prior), "implies": render(call, implied)},
             "links": {"self": self_url},
         }
 
@@ -105,10 +105,10 @@ class Inferences:
         implied: dict[str, list[dict[str, Any]]] = {}
         for pair in sorted(pairs, key=lambda p: (p["prior_role_id"], p["implied_role_id"])):
             row = roles_by_id[pair["implied_role_id"]]
-            implied.setdefault(pair["prior_role_id"], []).append(shown(call, row))
+            implied.setdefault(pair["prior_role_id"], []).append(render(call, row))
         return {
             "role_inferences": [
-                {"prior_role": shown(call, roles_by_id[prior_id]), "implies": implied_roles}
+                {"prior_role": render(call, roles_by_id[prior_id]), "implies": implied_roles}
                 for prior_id, implied_roles in implied.items()
             ],
             "links": {"self": call.url("v3", "role_inferences")},

@@ -64,7 +64,7 @@ UPDATE = ObjectSchema(
 )
 
 
-def registered_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_registered(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a registered limit for a response."""
     return {
         **row,
@@ -73,7 +73,7 @@ def registered_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a limit for a response."""
     hidden = {"registered_limit_id", "project_domain_id"}
     return {
@@ -109,7 +109,7 @@ class RegisteredLimits:
         filters = call.query.exact("service_id", "region_id", "resource_name")
         async with self._database.read() as db:
             limit_rows = await rows.filter_by(db, limits.REGISTERED, **filters)
-        return collection(call, "registered_limits", limit_rows, registered_shown, "resource_name")
+        return collection(call, "registered_limits", limit_rows, render_registered, "resource_name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create registered limits atomically."""
@@ -124,7 +124,7 @@ class RegisteredLimits:
                     "region_id": attributes.get("region_id") or "",
                 }
                 await limits.register(db, row)
-                created.append(registered_shown(call, row))
+                created.append(render_registered(call, row))
         return {"registered_limits": created}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -132,7 +132,7 @@ class RegisteredLimits:
         call.allow()
         async with self._database.read() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
-        return {"registered_limit": registered_shown(call, row)}
+        return {"registered_limit": render_registered(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a registered limit."""
@@ -143,7 +143,7 @@ class RegisteredLimits:
         async with self._database.write() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
             await limits.update_registered(db, row, changes)
-        return {"registered_limit": registered_shown(call, {**row, **changes})}
+        return {"registered_limit": render_registered(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a registered limit."""
@@ -197,7 +197,7 @@ class Limits:
                 if concerns(call.identity, row)
                 and all(row[name] == value for name, value in filters.items())
             ]
-        return collection(call, "limits", limit_rows, shown, "resource_name")
+        return collection(call, "limits", limit_rows, render, "resource_name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create limits atomically."""
@@ -216,7 +216,7 @@ class Limits:
                     "domain_id": attributes.get("domain_id") or "",
                 }
                 await limits.create(db, row, self._model)
-                created.append(shown(call, await limits.get(db, row["id"])))
+                created.append(render(call, await limits.get(db, row["id"])))
         return {"limits": created}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -229,7 +229,7 @@ class Limits:
         else:
             target["project"] = {"domain_id": row["project_domain_id"]}
         call.allow(limit=target)
-        return {"limit": shown(call, row)}
+        return {"limit": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a limit."""
@@ -238,7 +238,7 @@ class Limits:
         async with self._database.write() as db:
             row = await limits.get(db, call.variables["limit_id"])
             await limits.update(db, row, changes, self._model)
-        return {"limit": shown(call, {**row, **changes})}
+        return {"limit": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a limit."""

@@ -31,7 +31,7 @@ PLACES = {
 }
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a policy for a response."""
     return {
         **row["extra"],
@@ -64,7 +64,7 @@ class Policies:
         call.allow()
         async with self._database.read() as db:
             policy_rows = await rows.filter_by(db, policies.TABLE, **call.query.exact("type"))
-        return collection(call, "policies", policy_rows, shown, "type")
+        return collection(call, "policies", policy_rows, render, "type")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a policy."""
@@ -77,13 +77,13 @@ class Policies:
         }
         async with self._database.write() as db:
             await rows.insert(db, policies.TABLE, row)
-        return {"policy": shown(call, row)}
+        return {"policy": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a policy."""
         call.allow()
         async with self._database.read() as db:
-            return {"policy": shown(call, await policies.get(db, call.variables["policy_id"]))}
+            return {"policy": render(call, await policies.get(db, call.variables["policy_id"]))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a policy."""
@@ -94,7 +94,7 @@ class Policies:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await rows.update(db, policies.TABLE, row["id"], changes)
-        return {"policy": shown(call, {**row, **changes})}
+        return {"policy": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a policy."""
@@ -167,7 +167,7 @@ class EndpointPolicies:
         async with self._database.read() as db:
             row = await policies.get(db, call.variables["policy_id"])
             endpoint_rows = await policies.endpoints_of(db, row["id"])
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.shown)
+        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def policy(self, call: ApiRequest) -> dict[str, Any]:
         """Show the effective policy of an endpoint."""
@@ -177,4 +177,4 @@ class EndpointPolicies:
             policy_id = await policies.of_endpoint(db, endpoint)
             if policy_id is None:
                 raise not_found("policy of endpoint", endpoint["id"])
-            return {"policy": shown(call, await policies.get(db, policy_id))}
+            return {"policy": render(call, await policies.get(db, policy_id))}

@@ -43,7 +43,7 @@ COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "domain_id", "parent_id", "parents"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a project for a response."""
     return {
         **row["extra"],
@@ -68,7 +68,7 @@ def policy_target(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"], "domain_id": row["domain_id"] or None}
 
 
-def own_domain(identity: Identity) -> str:
+def default_domain_id(identity: Identity) -> str:
     """Return the domain for a new resource if the request names none.
 
     Raises:
@@ -114,8 +114,8 @@ class Projects:
                 db, await rows.filter_by(db, projects.TABLE, **column_filters)
             )
         filters = query.exact(*tags.FILTERS)
-        project_rows = [row for row in project_rows if tags.fits(row["tags"], filters)]
-        return collection(call, "projects", project_rows, shown, "name", "description")
+        project_rows = [row for row in project_rows if tags.matches_filters(row["tags"], filters)]
+        return collection(call, "projects", project_rows, render, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a project, or a domain if `is_domain` is set."""
@@ -129,7 +129,7 @@ class Projects:
                 await projects.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
             row["tags"] = await tags.of(db, row["id"])
-        return {"project": shown(call, row)}
+        return {"project": render(call, row)}
 
     def _new_row(self, call: ApiRequest, attributes: dict[str, Any]) -> Row:
         columns, extra = rows.split_extra(attributes, COLUMNS)
@@ -139,7 +139,7 @@ class Projects:
             if domain_id or attributes.get("parent_id"):
                 raise bad_request("A project that acts as a domain has no domain and no parent.")
         elif not domain_id:
-            domain_id = own_domain(call.identity)
+            domain_id = default_domain_id(call.identity)
         return {
             "id": self._authority.new_id(),
             "domain_id": domain_id,
@@ -157,7 +157,7 @@ class Projects:
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
-            body = shown(call, {**row, "tags": await tags.of(db, row["id"])})
+            body = render(call, {**row, "tags": await tags.of(db, row["id"])})
             query = call.query
             for field in ("parents", "subtree"):
                 as_list, as_ids = query.flag(f"{field}_as_list"), query.flag(f"{field}_as_ids")
@@ -169,7 +169,7 @@ class Projects:
                 relatives = await tags.joined(db, await find(db, row))
                 if as_list:
                     body[field] = [
-                        {"project": shown(call, relative)}
+                        {"project": render(call, relative)}
                         for relative in relatives
                         if not relative["is_domain"]
                     ]
@@ -201,7 +201,7 @@ class Projects:
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
             changes["tags"] = await tags.of(db, row["id"])
-        return {"project": shown(call, {**row, **changes})}
+        return {"project": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a project."""

@@ -25,7 +25,7 @@ COLUMNS = frozenset({"description", "parent_region_id"})
 UNSETTABLE = frozenset({"id", "links"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a region for a response."""
     return {
         **row["extra"],
@@ -61,7 +61,7 @@ class Regions:
             region_rows = await rows.filter_by(
                 db, regions.TABLE, **call.query.exact("parent_region_id")
             )
-        return collection(call, "regions", region_rows, shown)
+        return collection(call, "regions", region_rows, render)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a region with a client-chosen or generated ID."""
@@ -81,14 +81,14 @@ class Regions:
             raise bad_request("The id of a region has at most 255 characters.")
         async with self._database.write() as db:
             await regions.create(db, row)
-        return {"region": shown(call, row)}
+        return {"region": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a region."""
         call.allow()
         async with self._database.read() as db:
             row = await regions.get(db, call.variables["region_id"])
-        return {"region": shown(call, row)}
+        return {"region": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a region."""
@@ -106,7 +106,7 @@ class Regions:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await regions.update(db, row, changes)
-        return {"region": shown(call, {**row, **changes})}
+        return {"region": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a region."""

@@ -28,7 +28,7 @@ COLUMNS = frozenset({"name", "description", "options"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a role for a response."""
     return {
         **row["extra"],
@@ -73,7 +73,7 @@ class Roles:
         filters = call.query.exact("name")
         async with self._database.read() as db:
             role_rows = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **filters)
-        return collection(call, "roles", role_rows, shown, "name")
+        return collection(call, "roles", role_rows, render, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a role."""
@@ -92,7 +92,7 @@ class Roles:
             if row["domain_id"]:
                 await domains.get(db, row["domain_id"])
             await roles.create(db, row)
-        return {"role": shown(call, row)}
+        return {"role": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a role."""
@@ -100,7 +100,7 @@ class Roles:
         async with self._database.read() as db:
             row = await roles.get(db, call.variables["role_id"])
         allow(call, row)
-        return {"role": shown(call, row)}
+        return {"role": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a role."""
@@ -120,7 +120,7 @@ class Roles:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await roles.update(db, row, changes, self._authority.now_us())
-        return {"role": shown(call, {**row, **changes})}
+        return {"role": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a role."""

@@ -25,7 +25,7 @@ COLUMNS = frozenset({"type", "enabled"})
 UNSETTABLE = frozenset({"id", "links"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a service for a response."""
     return {
         "name": "",
@@ -63,7 +63,7 @@ class Services:
             service_rows = await rows.filter_by(db, services.TABLE, **filters)
         if name is not None:
             service_rows = [row for row in service_rows if row["extra"].get("name", "") == name]
-        return collection(call, "services", service_rows, shown, "type")
+        return collection(call, "services", service_rows, render, "type")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a service."""
@@ -77,14 +77,14 @@ class Services:
         }
         async with self._database.write() as db:
             await rows.insert(db, services.TABLE, row)
-        return {"service": shown(call, row)}
+        return {"service": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service."""
         call.allow()
         async with self._database.read() as db:
             row = await services.get(db, call.variables["service_id"])
-        return {"service": shown(call, row)}
+        return {"service": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service."""
@@ -95,7 +95,7 @@ class Services:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await rows.update(db, services.TABLE, row["id"], changes)
-        return {"service": shown(call, {**row, **changes})}
+        return {"service": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a service and its endpoints."""

@@ -72,7 +72,7 @@ class Signatures:
             ec2_signature.verify_s3(raw, fields["signature"], secret)
         except Refused:
             raise unauthorized() from None
-        return await self._shown(call, identity)
+        return await self._render(call, identity)
 
     async def ec2(self, call: ApiRequest) -> ApiResponse:
         """Verify a signed EC2 request and issue a token for the signer."""
@@ -86,7 +86,7 @@ class Signatures:
             ec2_signature.verify(request, secret, self._authority.now_us() // 1_000_000)
         except Refused:
             raise unauthorized() from None
-        body = await self._shown(call, identity)
+        body = await self._render(call, identity)
         assert identity is not None, "the signature of an unknown key never verifies"
         token = tokens.sealed(self._authority, identity)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
@@ -98,11 +98,11 @@ class Signatures:
             return self._authority.env.random_bytes(16).hex(), None
         return signer
 
-    async def _shown(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
+    async def _render(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
         if identity is None:
             raise unauthorized()
         async with self._authority.database.read() as db:
-            return await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))
+            return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
 def described(fields: dict[str, Any]) -> SignedRequest:

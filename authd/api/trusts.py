@@ -56,7 +56,7 @@ UNSETTABLE = frozenset(
 )
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a trust without its roles, as in a listing."""
     return {
         **row["extra"],
@@ -106,7 +106,7 @@ class Trusts:
         refuse_for_trusts(call.identity)
         async with self._database.read() as db:
             trust_rows = await rows.filter_by(db, trusts.TABLE, **filters)
-        return collection(call, "trusts", trust_rows, shown)
+        return collection(call, "trusts", trust_rows, render)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a trust that delegates some of the caller's roles.
@@ -143,7 +143,7 @@ class Trusts:
             source = row
             if identity.trust_id:
                 source = await self._below(db, identity.trust_id, attributes, row, role_ids)
-            await self._check_held(db, source, row["project_id"], role_ids)
+            await self._check_trustor_roles(db, source, row["project_id"], role_ids)
             await trusts.create(db, row, role_ids)
             return {"trust": await self._whole(db, call, row)}
 
@@ -163,7 +163,7 @@ class Trusts:
             parent = await trusts.get(db, parent["redelegated_trust_id"], self._authority.now_us())
         return parent
 
-    async def _check_held(
+    async def _check_trustor_roles(
         self, db: Connection, source: Row, project_id: str | None, role_ids: Collection[str]
     ) -> None:
         """Raise a 404 Fault for roles that the original trustor lacks on the project."""
@@ -180,8 +180,8 @@ class Trusts:
         role_rows = await trusts.roles_of(db, row["id"])
         roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
         return {
-            **shown(call, row),
-            "roles": [role_api.shown(call, role) for role in role_rows],
+            **render(call, row),
+            "roles": [role_api.render(call, role) for role in role_rows],
             "roles_links": {"self": roles_url, "next": None, "previous": None},
         }
 
@@ -210,7 +210,7 @@ class Trusts:
         async with self._database.read() as db:
             row = await self._get(db, call)
             role_rows = await trusts.roles_of(db, row["id"])
-        return collection(call, "roles", role_rows, role_api.shown)
+        return collection(call, "roles", role_rows, role_api.render)
 
     async def role(self, call: ApiRequest) -> dict[str, Any]:
         """Show one role that a trust delegates."""
@@ -224,4 +224,4 @@ class Trusts:
             ]
         if not matches:
             raise not_found("role", role_id)
-        return {"role": role_api.shown(call, matches[0])}
+        return {"role": role_api.render(call, matches[0])}

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from authd.api import projects as project_api
-from authd.api.projects import own_domain
+from authd.api.projects import default_domain_id
 from authd.assignment import escalation
 from authd.assignment.available_scopes import reachable
 from authd.credential import trusts
@@ -84,7 +84,7 @@ COLUMNS = frozenset({"name", "enabled", "default_project_id", "options"})
 UNSETTABLE = frozenset({"id", "links", "password", "domain_id", "password_expires_at", "federated"})
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render a user for a response. The only password data included is its expiry."""
     body = {
         **row["extra"],
@@ -145,12 +145,12 @@ class Users:
             user_rows = await users.with_expiry(db, user_rows)
         expiry = expiry_filter(call.query)
         user_rows = [row for row in user_rows if expiry(row["expires_us"])]
-        return collection(call, "users", user_rows, shown, "name")
+        return collection(call, "users", user_rows, render, "name")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a user."""
         attributes = call.part("user")
-        domain_id = attributes.get("domain_id") or own_domain(call.identity)
+        domain_id = attributes.get("domain_id") or default_domain_id(call.identity)
         columns, extra = rows.split_extra(attributes, COLUMNS)
         now_us = self._authority.now_us()
         row: Row = {
@@ -176,7 +176,7 @@ class Users:
             await check_default_project(db, row["default_project_id"])
             if hashed is not None:
                 await self._set_password(db, row, hashed)
-        return {"user": shown(call, row)}
+        return {"user": render(call, row)}
 
     async def _hash(self, call: ApiRequest, attributes: dict[str, Any]) -> str | None:
         password = attributes.get("password")
@@ -191,7 +191,7 @@ class Users:
         async with self._database.read() as db:
             row = await self._get(db, call)
         call.allow(user=policy_target(row))
-        return {"user": shown(call, row)}
+        return {"user": render(call, row)}
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
         row = await users.get(db, call.variables["user_id"])
@@ -222,7 +222,7 @@ class Users:
             row |= changes
             if hashed is not None:
                 await self._set_password(db, row, hashed)
-        return {"user": shown(call, row)}
+        return {"user": render(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a user."""
@@ -237,7 +237,7 @@ class Users:
         attributes = call.part("user")
         user_id = call.variables["user_id"]
         source = asker_of(call.request.peer, user_id)
-        self._authority.hasher.check_room(source)
+        self._authority.hasher.check_capacity(source)
         async with self._database.read() as db:
             row = await rows.by_id(db, users.TABLE, user_id)
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
@@ -312,7 +312,7 @@ class Users:
         async with self._database.write() as db:
             row = await users.get(db, call.variables["user_id"])
             call.allow()
-            if not call.may("admin_required"):
+            if not call.is_allowed("admin_required"):
                 # A delegated caller may not revoke the user's sessions.
                 refuse_any(call.identity)
             await trusts.revoke_of_user(db, row["id"], self._authority.now_us())
@@ -331,7 +331,7 @@ class Users:
             for project_row in project_rows
             if all(project_row[name] == filters[name] for name in filters)
         ]
-        return collection(call, "projects", project_rows, project_api.shown, "name")
+        return collection(call, "projects", project_rows, project_api.render, "name")
 
 
 async def check_default_project(db: Connection, project_id: str | None) -> None:

@@ -69,7 +69,7 @@ async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
 async def _check(
     db: Connection, call: ApiRequest, holder: dict[str, Any], role_grants: list[Row]
 ) -> None:
-    if call.may("admin_required"):
+    if call.is_allowed("admin_required"):
         return
     for power in role_grants:
         target = {
@@ -81,7 +81,7 @@ async def _check(
         elif power["target"] == "project":
             project_row = await projects.get(db, power["target_id"])
             target["project"] = {"domain_id": project_row["domain_id"] or project_row["id"]}
-        if not call.may(RULE, **target):
+        if not call.is_allowed(RULE, **target):
             raise forbidden(
                 "You are not authorized to change who can do more than you may grant:"
                 f" {power['name']} on {power['target']} {power['target_id']}."

@@ -61,7 +61,9 @@ async def check(
         raise not_found("role assignment", f"{role_id} of {actor[0]} {actor[1]}")
 
 
-async def given(db: Connection, actor: Actor, target: Target, *, inherited: bool) -> list[Row]:
+async def direct_roles(
+    db: Connection, actor: Actor, target: Target, *, inherited: bool
+) -> list[Row]:
     """Return the roles granted directly to this actor on this target."""
     conditions = _conditions(_row(actor, target, "", inherited=inherited))
     del conditions[4]

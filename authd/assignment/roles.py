@@ -27,7 +27,7 @@ async def get(db: Connection, role_id: str) -> Row:
     return row
 
 
-async def named(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
     """Return the role with this name, or None. `domain_id` is "" for global roles."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return matches[0] if matches else None
@@ -40,7 +40,7 @@ async def create(db: Connection, row: Row) -> None:
 
 
 async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
-    other = await named(db, domain_id, name)
+    other = await get_by_name(db, domain_id, name)
     if other is not None and other["id"] != own_id:
         raise conflict(
             f"Conflict occurred attempting to store role - Duplicate entry found with name {name}."

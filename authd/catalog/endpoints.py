@@ -29,7 +29,7 @@ def check_url(url: str) -> None:
         raise bad_request(f"Invalid URL for an endpoint: {url[:200]}")
 
 
-async def check_place(db: Connection, changes: Row) -> None:
+async def check_references(db: Connection, changes: Row) -> None:
     """Raise a 400 Fault if the service or region does not exist."""
     service_id, region_id = changes.get("service_id"), changes.get("region_id")
     if service_id is not None and await rows.by_id(db, catalog.service, service_id) is None:

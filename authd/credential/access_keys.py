@@ -88,7 +88,7 @@ async def _of_key(authority: Service, access: str) -> KeyReply | None:
         key = await credentials.get_ec2(db, authority.vault, access)
         if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
-        number = await numbers.known(db, key["project_id"])
+        number = await numbers.get_number(db, key["project_id"])
         user = await rows.by_id(db, members.TABLE, key["user_id"])
         if user is not None:
             if user["project_id"] != key["project_id"]:
@@ -114,7 +114,7 @@ async def _of_role(authority: Service, session: Session, parent: KeyReply) -> Ke
         if identity is None:
             return None
         allowed: tuple[tuple[str, ...], ...] = (await policies.documents(db, role),)
-        number = await numbers.known(db, role["project_id"])
+        number = await numbers.get_number(db, role["project_id"])
     return KeyReply(
         session.secret,
         msgspec.structs.replace(identity, access_key=session.parent),

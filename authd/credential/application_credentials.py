@@ -37,7 +37,7 @@ async def get(db: Connection, credential_id: str) -> Row:
     return row
 
 
-async def named(db: Connection, user_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, user_id: str, name: str) -> Row | None:
     """Return the user's application credential with this name, or None."""
     matches = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
     return matches[0] if matches else None
@@ -83,7 +83,7 @@ async def create(
     """
     if maker is not None:
         _bound_end(row, maker)
-    if await named(db, row["user_id"], row["name"]) is not None:
+    if await get_by_name(db, row["user_id"], row["name"]) is not None:
         raise conflict(
             "Conflict occurred attempting to store application_credential - Duplicate entry found"
             f" with name {row['name']}."
@@ -166,7 +166,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     await revocations.add_part(db, parent_key, APPLICATION_CREDENTIAL, row["id"], now_us)
 
 
-async def forget_unfounded(db: Connection, user_id: str, now_us: int) -> None:
+async def delete_with_lost_roles(db: Connection, user_id: str, now_us: int) -> None:
     """Delete a user's credentials that have a role the user has lost on the project."""
     for row in await rows.filter_by(db, TABLE, user_id=user_id):
         user_roles = await grants.effective(db, user_id, "project", row["project_id"])

@@ -152,7 +152,7 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
     if not users:
         raise unauthorized("No mapping rule fits, so nobody is known here.")
     user = users[0]
-    name, own_id = _one(user.get("name", "")), _one(user.get("id", ""))
+    name, own_id = _single(user.get("name", "")), _single(user.get("id", ""))
     if not name and not own_id:
         raise unauthorized("No mapping rule fits, so nobody is known here.")
     return Mapped(
@@ -160,13 +160,13 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
             user.get("type", "ephemeral"),
             own_id,
             name or own_id,
-            _one(user.get("email", "")),
+            _single(user.get("email", "")),
             user.get("domain", {}),
         ),
         tuple(dict.fromkeys(_group_ids(parts))),
         tuple(_groups(parts)),
         tuple(
-            (_one(project["name"]), tuple(_one(role["name"]) for role in project["roles"]))
+            (_single(project["name"]), tuple(_single(role["name"]) for role in project["roles"]))
             for part in parts
             for project in part.get("projects", ())
         ),
@@ -222,7 +222,7 @@ def _filled(local: Any, values: Values) -> Any:
     return PLACE.sub(lambda match: ";".join(values[int(match[1])]), local)
 
 
-def _one(value: Any) -> str:
+def _single(value: Any) -> str:
     """Return a single value, or "" for none. Raise a 401 Fault if there are several."""
     if isinstance(value, list):
         if len(value) > 1:

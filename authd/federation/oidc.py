@@ -57,7 +57,7 @@ class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     providers: dict[str, Provider] = {}
 
 
-class _Known(NamedTuple):
+class _ProviderMetadata(NamedTuple):
     """A provider's discovery document and keys, and when they were fetched."""
 
     document: dict[str, Any]
@@ -71,7 +71,7 @@ class OpenIdConnect:
     def __init__(self, env: Env, path: Path) -> None:
         self._env = env
         self._path = path
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _ProviderMetadata] = {}
         self._client = ExternalClient(by_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
@@ -115,7 +115,9 @@ class OpenIdConnect:
                 claims = {**more, **claims}
         return {**claims, "iss": provider.issuer}
 
-    async def _of_jwt(self, provider: Provider, metadata: _Known, token: str) -> dict[str, Any]:
+    async def _of_jwt(
+        self, provider: Provider, metadata: _ProviderMetadata, token: str
+    ) -> dict[str, Any]:
         import jwt
 
         try:
@@ -145,7 +147,7 @@ class OpenIdConnect:
         return claims
 
     async def _introspected(
-        self, provider: Provider, metadata: _Known, token: str
+        self, provider: Provider, metadata: _ProviderMetadata, token: str
     ) -> dict[str, Any]:
         endpoint = metadata.document.get("introspection_endpoint")
         if not endpoint or not provider.client_secret:
@@ -169,7 +171,7 @@ class OpenIdConnect:
         except Fault:
             return {}  # An ID token gives no access to the userinfo endpoint.
 
-    async def _publication(self, provider: Provider, *, again: bool) -> _Known:
+    async def _publication(self, provider: Provider, *, again: bool) -> _ProviderMetadata:
         """Return the provider's metadata and keys, refetching them if they are stale.
 
         Pass `again` after a key lookup fails, to refetch sooner.
@@ -187,7 +189,7 @@ class OpenIdConnect:
             raise Fault(503, "The identity provider publishes another issuer.")
         keys = await self._fetch(str(document.get("jwks_uri", "")), {})
         try:
-            metadata = _Known(document, jwt.PyJWKSet.from_dict(keys), now_us)
+            metadata = _ProviderMetadata(document, jwt.PyJWKSet.from_dict(keys), now_us)
         except jwt.PyJWTError:
             raise Fault(503, "The identity provider publishes no keys.") from None
         self._known[provider.issuer] = metadata

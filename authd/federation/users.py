@@ -54,7 +54,7 @@ async def prove(
             user = await _local_user(db, mapped.user, provider["domain_id"])
         else:
             subject = str(claims.get("sub") or mapped.user.id or mapped.user.name)
-            user = await _kept_user(authority, db, (provider, protocol_id, subject), mapped.user)
+            user = await _shadow_user(authority, db, (provider, protocol_id, subject), mapped.user)
             await _provision(authority, db, provider["domain_id"], user, mapped)
         groups = await _groups(db, mapped, provider["domain_id"])
     if not user["enabled"]:
@@ -70,7 +70,7 @@ async def _domain_id(db: Connection, domain_ref: Any, default: str) -> str:
     if domain_ref.get("id"):
         return str(domain_ref["id"])
     if domain_ref.get("name"):
-        row = await domains.named(db, domain_ref["name"])
+        row = await domains.get_by_name(db, domain_ref["name"])
         return row["id"] if row else ""
     return default
 
@@ -80,7 +80,7 @@ async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> 
     if mapped_user.id:
         row = await rows.by_id(db, users.TABLE, mapped_user.id)
     else:
-        row = await users.named(
+        row = await users.get_by_name(
             db, await _domain_id(db, mapped_user.domain, default), mapped_user.name
         )
     if row is None:
@@ -88,7 +88,7 @@ async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> 
     return row
 
 
-async def _kept_user(
+async def _shadow_user(
     authority: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
 ) -> Row:
     """Return the shadow user for a federated identity, creating it on first login."""
@@ -101,7 +101,7 @@ async def _kept_user(
         return await users.get(db, link["user_id"])
     domain_id = provider["domain_id"]
     name = mapped_user.name
-    if await users.named(db, domain_id, name) is not None:
+    if await users.get_by_name(db, domain_id, name) is not None:
         name = f"{name} ({provider['id']}/{protocol_id}/{subject})"[:255]
     now_us = authority.now_us()
     row: Row = {
@@ -142,7 +142,7 @@ async def _provision(
 ) -> None:
     """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:
-        project = await projects.named(db, domain_id, name)
+        project = await projects.get_by_name(db, domain_id, name)
         if project is None:
             project = {
                 "id": authority.new_id(),
@@ -156,7 +156,7 @@ async def _provision(
             }
             await projects.create(db, project)
         for role_name in role_names:
-            role = await roles.named(db, "", role_name)
+            role = await roles.get_by_name(db, "", role_name)
             if role is None:
                 raise unauthorized(f"The mapping names a role that is not there: {role_name}.")
             await grants.grant(db, ("user", user["id"]), ("project", project["id"]), role["id"])

@@ -58,9 +58,9 @@ class Hasher:
             lambda: self._argon2.hash(password.encode("utf-8", "surrogatepass"), salt=salt)
         )
 
-    def check_room(self, source: LoginSource) -> None:
+    def check_capacity(self, source: LoginSource) -> None:
         """Raise a 429 Fault if `verify` would."""
-        self._turns.check_room(source, familiar=source in self._familiar)
+        self._turns.check_capacity(source, familiar=source in self._familiar)
 
     async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:
         """Return True if the password matches the stored hash.

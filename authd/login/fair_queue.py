@@ -80,7 +80,7 @@ class FairQueue:
         finally:
             self._leave()
 
-    def check_room(self, source: LoginSource, *, familiar: bool) -> None:
+    def check_capacity(self, source: LoginSource, *, familiar: bool) -> None:
         """Raise a 429 Fault if too many requests wait.
 
         This lets callers reject a request before any database lookup.
@@ -91,7 +91,7 @@ class FairQueue:
             raise Fault(429, "Too many log-ins at once. Try again in a moment.", headers=retry)
 
     async def _wait(self, source: LoginSource, *, familiar: bool) -> None:
-        self.check_room(source, familiar=familiar)
+        self.check_capacity(source, familiar=familiar)
         ticket: Ticket = asyncio.get_running_loop().create_future()
         self._line.add(_path(source, familiar=familiar), ticket)
         try:

@@ -89,7 +89,7 @@ async def _counted(
                     db, users.TABLE, current["id"], {"failed_count": count, "failed_us": now_us}
                 )
     if fits and user and settings.disable_user_account_days_inactive:
-        await _seen(authority, user, now_us)
+        await _record_activity(authority, user, now_us)
     return fits
 
 
@@ -106,7 +106,7 @@ async def _same_work(db: Connection) -> None:
     await db.execute(same)
 
 
-async def _seen(authority: Service, user: Row, now_us: int) -> None:
+async def _record_activity(authority: Service, user: Row, now_us: int) -> None:
     """Record that a user is active, at most once a day."""
     if user["active_us"] + password_rules.DAY_US <= now_us:
         async with authority.database.write() as db:

@@ -48,9 +48,9 @@ async def find_user(db: Connection, name: Name) -> Row | None:
     else:
         domain_id = name.domain_id
         if not domain_id:
-            domain = await domains.named(db, name.domain_name)
+            domain = await domains.get_by_name(db, name.domain_name)
             domain_id = domain["id"] if domain else ""
-        row = await users.named(db, domain_id, name.name)
+        row = await users.get_by_name(db, domain_id, name.name)
     if row is None or not row["enabled"]:
         return None
     domain = await rows.by_id(db, domains.TABLE, row["domain_id"])
@@ -69,7 +69,7 @@ async def password(authority: Service, payload: dict[str, Any], attempt: Attempt
         raise unauthorized()
     name = name_of(user, "password.user")
     source = asker_of(attempt.source, "/".join(name))
-    authority.hasher.check_room(source)
+    authority.hasher.check_capacity(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
         row = await find_user(db, name)
@@ -169,7 +169,7 @@ async def application_credential(
     if len(secret) > PASSWORD_CHARS_MAX:
         raise unauthorized()
     source = asker_of(attempt.source, _called(payload))
-    authority.hasher.check_room(source)
+    authority.hasher.check_capacity(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
         credential = await _find_application_credential(db, payload)

@@ -25,7 +25,7 @@ async def get(db: Connection, domain_id: str) -> Row:
     return row
 
 
-async def named(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> Row | None:
     """Return the domain with this name, or None."""
     matches = await rows.filter_by(db, TABLE, is_domain=True, name=name)
     return matches[0] if matches else None
@@ -33,7 +33,7 @@ async def named(db: Connection, name: str) -> Row | None:
 
 async def create(db: Connection, row: Row) -> None:
     """Create a domain, or raise a 409 Fault if its name or ID is in use."""
-    existing = await named(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
+    existing = await get_by_name(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
     if existing is not None:
         raise conflict(
             "Conflict occurred attempting to store domain - it is not permitted to have two domains"
@@ -45,7 +45,7 @@ async def create(db: Connection, row: Row) -> None:
 async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
     """Update a domain. Disabling it revokes its users' tokens and the tokens scoped to it."""
     name = str(changes.get("name", old["name"]))
-    other = await named(db, name)
+    other = await get_by_name(db, name)
     if other is not None and other["id"] != old["id"]:
         raise conflict(f"Conflict occurred attempting to store domain - Duplicate entry: {name}.")
     await rows.update(db, TABLE, old["id"], changes)

@@ -71,7 +71,7 @@ async def _check_unused(db: Connection, row: Row) -> None:
         )
 
 
-def _whole() -> sa.Select[tuple[object, ...]]:
+def _select_limits() -> sa.Select[tuple[object, ...]]:
     """Return a query for limits with their registered limit and project's domain."""
     return (
         sa.select(
@@ -88,7 +88,7 @@ def _whole() -> sa.Select[tuple[object, ...]]:
 
 async def get(db: Connection, limit_id: str) -> Row:
     """Return a limit by ID, or raise a 404 Fault."""
-    row = await rows.fetch_one(db, _whole().where(LIMITS.c.id == limit_id))
+    row = await rows.fetch_one(db, _select_limits().where(LIMITS.c.id == limit_id))
     if row is None:
         raise not_found("limit", limit_id)
     return row
@@ -96,7 +96,7 @@ async def get(db: Connection, limit_id: str) -> Row:
 
 async def listed(db: Connection) -> list[Row]:
     """Return all limits, ordered by ID."""
-    return await rows.fetch_all(db, _whole().order_by(LIMITS.c.id))
+    return await rows.fetch_all(db, _select_limits().order_by(LIMITS.c.id))
 
 
 async def of_project(db: Connection, service_type: str, project_id: str) -> dict[str, int]:

@@ -30,7 +30,7 @@ async def get(db: Connection, project_id: str) -> Row:
     return row
 
 
-async def named(db: Connection, domain_id: str, name: str) -> Row | None:
+async def get_by_name(db: Connection, domain_id: str, name: str) -> Row | None:
     """Return the project with this name in a domain, or None."""
     matches = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
     return matches[0] if matches else None
@@ -83,7 +83,7 @@ async def create(db: Connection, row: Row) -> None:
 
 
 async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
-    other = await named(db, domain_id, name)
+    other = await get_by_name(db, domain_id, name)
     if other is not None and other["id"] != own_id:
         raise conflict(
             "Conflict occurred attempting to store project - it is not permitted to have two projects"

@@ -50,7 +50,7 @@ async def remove(db: Connection, project_id: str, name: str) -> None:
         raise not_found("project tag", name)
 
 
-def fits(tags: Collection[str], filters: Mapping[str, str]) -> bool:
+def matches_filters(tags: Collection[str], filters: Mapping[str, str]) -> bool:
     """Return True if the tags pass all filters.
 
     Each filter value is a comma-separated list of tags.

@@ -56,12 +56,12 @@ class Lookups:
         project_id = msgspec.msgpack.decode(head, type=wire.ProjectCall).project_id
         async with authority.database.read() as db:
             row = await rows.by_id(db, projects.TABLE, project_id)
-            number = await numbers.known(db, project_id)
+            number = await numbers.get_number(db, project_id)
         if row is None:
             return None
         if not number:
             async with authority.database.write() as db:
-                number = await numbers.given(db, authority.env, project_id)
+                number = await numbers.ensure_number(db, authority.env, project_id)
         return wire.ProjectReply(row["domain_id"] or row["id"], number)
 
     async def people(self, head: bytes) -> wire.PeopleReply:

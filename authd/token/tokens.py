@@ -182,7 +182,7 @@ async def _domain(db: Connection, domain_id: str, name: str) -> Row:
     if domain_id:
         row = await rows.by_id(db, domains.TABLE, domain_id)
     else:
-        row = await domains.named(db, name)
+        row = await domains.get_by_name(db, name)
     if row is None or not row["is_domain"] or not row["enabled"]:
         raise unauthorized()
     return row
@@ -194,7 +194,7 @@ async def _project(db: Connection, scope: Scope) -> Row:
         row = await rows.by_id(db, projects.TABLE, name.id)
     else:
         domain = await _domain(db, name.domain_id, name.domain_name)
-        row = await projects.named(db, domain["id"], name.name)
+        row = await projects.get_by_name(db, domain["id"], name.name)
     if row is None or not row["enabled"]:
         raise unauthorized()
     if not row["is_domain"]:
@@ -209,7 +209,7 @@ def sealed(authority: Service, identity: Identity) -> str:
     return seal(key, authority.env.random_bytes(NONCE_BYTES), identity)
 
 
-async def shown(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:
+async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:
     """Return a token's response body, `{"token": …}`."""
     user = await users.get(db, identity.user_id)
     names = await _domain_names(
@@ -228,7 +228,7 @@ async def shown(db: Connection, identity: Identity, *, with_catalog: bool) -> di
         "expires_at": instant(identity.expires_us),
         "issued_at": instant(identity.issued_us),
     }
-    await _delegation_shown(db, identity, token)
+    await _render_delegation(db, identity, token)
     if identity.unscoped:
         return {"token": token}
     if identity.project_id:
@@ -244,7 +244,7 @@ async def shown(db: Connection, identity: Identity, *, with_catalog: bool) -> di
         token["domain"] = {"id": identity.domain_id, "name": names[identity.domain_id]}
     else:
         token["system"] = {"all": True}
-    token["roles"] = await _roles_shown(db, identity.roles)
+    token["roles"] = await _render_roles(db, identity.roles)
     if with_catalog:
         token["catalog"] = await catalog_render.of(db, identity)
         providers = await _service_providers(db)
@@ -260,7 +260,7 @@ async def _service_providers(db: Connection) -> list[Row]:
     return await rows.fetch_all(db, statement.where(table.c.enabled).order_by(table.c.id))
 
 
-async def _delegation_shown(db: Connection, identity: Identity, token: dict[str, Any]) -> None:
+async def _render_delegation(db: Connection, identity: Identity, token: dict[str, Any]) -> None:
     """Add the federation, application credential or trust details to a token body."""
     if identity.federation is not None:
         provider, protocol, groups = identity.federation
@@ -312,7 +312,7 @@ async def _domain_names(db: Connection, *ids: str) -> dict[str, str]:
     return names
 
 
-async def _roles_shown(db: Connection, names: tuple[str, ...]) -> list[dict[str, Any]]:
+async def _render_roles(db: Connection, names: tuple[str, ...]) -> list[dict[str, Any]]:
     table = roles.TABLE
     statement = sa.select(table.c.id, table.c.name).where(
         table.c.domain_id == "", table.c.name.in_(names)

@@ -159,7 +159,7 @@ class Host:
         await self._server.remove(name)
         call = self._calls.get(name)
         if call is not None:
-            await self._let_go(call)
+            await self._release_disk(call)
             self._forget(call)
 
     def _forget(self, call: OpenCall) -> None:
@@ -169,7 +169,7 @@ class Host:
             OSError: The exports file cannot be written.
         """
         calls = {name: other for name, other in self._calls.items() if name != call.name}
-        if is_view(call) or place_of(call) in map(place_of, calls.values()):
+        if is_view(call) or disk_key_of(call) in map(disk_key_of, calls.values()):
             self._write(calls=calls)
             return
         owners = {name: owner for name, owner in self._owners.items() if name != call.volume_id}
@@ -213,7 +213,7 @@ class Host:
             )
 
     async def _serve(self, call: OpenCall, *, anew: bool) -> Export:
-        disk_key = place_of(call)
+        disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
             shared = self._disks[disk_key] = _Shared(await self._disk(call, anew=anew))
@@ -221,7 +221,7 @@ class Host:
         try:
             return await self._export(call, shared.disk)
         except (RingstackError, OSError):
-            await self._let_go(call)
+            await self._release_disk(call)
             raise
 
     async def _export(self, call: OpenCall, shared: Disk) -> Export:
@@ -267,7 +267,9 @@ class Host:
             if call.after and call.after != info.writer:
                 raise Unavailable("Late", f"volume {volume_id} has been attached since")
             spool.remove()  # Discard the previous attachment's spool and exports.
-            others = [other for other in self._calls.values() if place_of(other) != place_of(call)]
+            others = [
+                other for other in self._calls.values() if disk_key_of(other) != disk_key_of(call)
+            ]
             name = f"node {self._node} after {info.writer}"
             self._write(
                 calls={export_call.name: export_call for export_call in [*others, call]},
@@ -283,8 +285,8 @@ class Host:
     def _spool(self, volume_id: str) -> Spool:
         return Spool(self._spools / volume_id)
 
-    async def _let_go(self, call: OpenCall) -> None:
-        disk_key = place_of(call)
+    async def _release_disk(self, call: OpenCall) -> None:
+        disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
             return
@@ -367,7 +369,7 @@ class Host:
                 await self._end(call.name)
                 continue
             await self._server.remove(call.name)
-            await self._let_go(call)
+            await self._release_disk(call)
             task = asyncio.create_task(self._restore(call))
             self._restoring.add(task)
             task.add_done_callback(self._restoring.discard)
@@ -574,7 +576,7 @@ def has_ended(shared: _Shared) -> bool:
     return False
 
 
-def place_of(call: OpenCall) -> tuple[str, str, int]:
+def disk_key_of(call: OpenCall) -> tuple[str, str, int]:
     """Return the key that all exports of the same disk share."""
     return call.volume_id, call.snapshot_id, call.time_us
 

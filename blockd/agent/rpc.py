@@ -133,51 +133,53 @@ class DaemonExports:
         call = wire.OpenCall(
             attachment_id, volume_id, read_only, snapshot_id, time_us, limits, after
         )
-        head = await self._ask(wire.OPEN, call)
+        head = await self._call(wire.OPEN, call)
         return msgspec.msgpack.decode(head, type=wire.OpenReply).info
 
     async def relay(self, attachment_id: str, info: ExportInfo) -> ExportInfo:
         """Expose another node's export at a socket of this node."""
-        head = await self._ask(wire.RELAY, wire.RelayCall(attachment_id, info.host, info.port))
+        head = await self._call(wire.RELAY, wire.RelayCall(attachment_id, info.host, info.port))
         return msgspec.msgpack.decode(head, type=wire.OpenReply).info
 
     async def close(self, attachment_id: str) -> None:
         """Close an attachment's export."""
-        await self._ask(wire.CLOSE, wire.CloseCall(attachment_id))
+        await self._call(wire.CLOSE, wire.CloseCall(attachment_id))
 
     async def flush(self, volume_id: str) -> None:
         """Make the clients' writes to a volume durable."""
-        await self._ask(wire.FLUSH, wire.FlushCall((volume_id,)))
+        await self._call(wire.FLUSH, wire.FlushCall((volume_id,)))
 
     async def snapshot_together(self, pairs: Sequence[tuple[str, str]]) -> None:
         """Snapshot several volumes at one consistent point.
 
         Each pair is (volume ID, snapshot ID).
         """
-        await self._ask(wire.SNAPSHOT, wire.SnapshotCall(tuple(pairs)))
+        await self._call(wire.SNAPSHOT, wire.SnapshotCall(tuple(pairs)))
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
         """Block new writes to these volumes."""
-        await self._ask(wire.HOLD, wire.HoldCall(tuple(volume_ids)))
+        await self._call(wire.HOLD, wire.HoldCall(tuple(volume_ids)))
 
     async def release(self, volume_ids: Sequence[str]) -> None:
         """End a hold."""
-        await self._ask(wire.RELEASE, wire.HoldCall(tuple(volume_ids)))
+        await self._call(wire.RELEASE, wire.HoldCall(tuple(volume_ids)))
 
     async def resize(self, volume_id: str, size: int) -> None:
         """Grow a volume."""
-        await self._ask(wire.RESIZE, wire.ResizeCall(volume_id, size))
+        await self._call(wire.RESIZE, wire.ResizeCall(volume_id, size))
 
     async def rows(self) -> tuple[ExportRow, ...]:
         """Return the node's exports."""
-        return msgspec.msgpack.decode(await self._ask(wire.LIST, None), type=wire.ListReply).exports
+        return msgspec.msgpack.decode(
+            await self._call(wire.LIST, None), type=wire.ListReply
+        ).exports
 
     def _absent(self) -> Unavailable:
         if self._node:
             return Unavailable("NoNode", f"node {self._node} does not answer")
         return Unavailable("NoBlockDaemon", "the block daemon of this node cannot be reached")
 
-    async def _ask(self, operation: int, call: msgspec.Struct | None) -> bytes:
+    async def _call(self, operation: int, call: msgspec.Struct | None) -> bytes:
         head = b"" if call is None else msgspec.msgpack.encode(call)
         try:
             async with asyncio.timeout(CALL_S):

@@ -186,9 +186,9 @@ class Spool:
     def _queue(self, record: Record) -> None:
         self._waiting.append((self._end, record))
         if self._at or len(self._ends) > 1:
-            self.keep()
+            self.store()
 
-    def keep(self) -> bool:
+    def store(self) -> bool:
         """Write all queued records to the files. Return False if a write fails."""
         while self._waiting:
             end, record = self._waiting[0]
@@ -390,7 +390,7 @@ class SpooledDisk:
 
         If that needs a flush, its errors propagate.
         """
-        if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.keep():
+        if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.store():
             await self.flush()
 
     def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
@@ -398,13 +398,13 @@ class SpooledDisk:
         spool = self._spool
         if spool.unflushed_bytes > FLUSH_BYTES or not spool.has_room:
             return Taken.NO
-        outcome = self._disk.take(offset, data, partial(self._tell, on_done, spool.mark()))
-        if outcome == Taken.YES and not spool.keep():
-            self._tell_later(on_done)
+        outcome = self._disk.take(offset, data, partial(self._acknowledge, on_done, spool.mark()))
+        if outcome == Taken.YES and not spool.store():
+            self._acknowledge_after_flush(on_done)
             return Taken.TOLD_LATER
         return outcome
 
-    def _tell(self, on_done: Told, before: Mark, durable: bool) -> None:  # noqa: FBT001
+    def _acknowledge(self, on_done: Told, before: Mark, durable: bool) -> None:  # noqa: FBT001
         """Acknowledge a write.
 
         If it is durable, so are all earlier writes, and the spool must record that first.
@@ -412,14 +412,14 @@ class SpooledDisk:
         try:
             if durable:
                 self._spool.durable(before)
-            elif not self._spool.keep():
+            elif not self._spool.store():
                 raise Unavailable("NoSpool", "it would not survive this process")
         except Unavailable:
-            self._tell_later(on_done)
+            self._acknowledge_after_flush(on_done)
         else:
             on_done(durable)
 
-    def _tell_later(self, on_done: Told) -> None:
+    def _acknowledge_after_flush(self, on_done: Told) -> None:
         """Acknowledge a write that cannot be spooled once a flush succeeds or finally fails."""
 
         async def work() -> None:

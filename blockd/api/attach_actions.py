@@ -173,7 +173,7 @@ class AttachActions:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use", "detaching")
             attachment_rows = await volumes.attachments_of(db, row["id"])
-            attachment = attachments.named(attachment_rows, body.get("attachment_id"))
+            attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
             await attachments.check_no_server(
                 db, self._service, call, *([attachment] if attachment else [])
             )
@@ -197,7 +197,7 @@ class AttachActions:
         async with self._database.read() as db:
             row = await self._row(db, call)
             attachment_rows = await volumes.attachments_of(db, row["id"])
-            attachment = attachments.named(attachment_rows, body.get("attachment_id"))
+            attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
             if attachment is None:
                 raise bad_request(f"Volume {row['id']} is not attached.")
             await attachments.check_no_server(db, self._service, call, attachment)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from blockd.access import about, allowed, own_project, row_of
+from blockd.access import about, allowed, caller_project_id, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
 from blockd.api.schemas import CONNECTOR, nothing, single_key_body, uuid
@@ -59,7 +59,7 @@ def brief(row: Row) -> dict[str, Any]:
     }
 
 
-def shown(row: Row) -> dict[str, Any]:
+def render(row: Row) -> dict[str, Any]:
     """Render an attachment with its connection information, as Nova expects."""
     return {
         **brief(row),
@@ -70,7 +70,7 @@ def shown(row: Row) -> dict[str, Any]:
     }
 
 
-def known_to(call: ApiRequest, row: Row) -> Row:
+def redact_connection(call: ApiRequest, row: Row) -> Row:
     """Return the attachment, without its connection unless the caller may see it.
 
     The connection information grants write access to the volume. The caller that opens the
@@ -79,9 +79,9 @@ def known_to(call: ApiRequest, row: Row) -> Row:
     Afterwards, services and administrators can always see it. Callers that may update the
     attachment see it only if no server uses it. Readers never see it.
     """
-    if call.may("service_role") or call.may("context_is_admin"):
+    if call.is_allowed("service_role") or call.is_allowed("context_is_admin"):
         return row
-    if row["instance_id"] is None and call.may("volume:attachment_update", of=about(row)):
+    if row["instance_id"] is None and call.is_allowed("volume:attachment_update", of=about(row)):
         return row
     return {**row, "connection": None}
 
@@ -127,19 +127,19 @@ class Attachments:
         """List attachments with details."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        views = [shown(known_to(call, row)) for row in result_page.rows]
+        views = [render(redact_connection(call, row)) for row in result_page.rows]
         return answer(call, "attachments", result_page, views, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an attachment."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-        return {"attachment": shown(known_to(call, row))}
+        return {"attachment": render(redact_connection(call, row))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Reserve a volume, and export it immediately if a connector is given."""
         attributes = call.part("attachment")
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         if "mode" in attributes and call.microversion < (3, 54):
             raise bad_request("Additional properties are not allowed ('mode' was unexpected)")
         async with self._database.write() as db:
@@ -157,7 +157,7 @@ class Attachments:
             await attachments.expire(db, self._service, call, row)
         if attributes.get("connector"):
             row = await self._connect(volume, row, attributes["connector"], made=True)
-        return {"attachment": shown(row)}
+        return {"attachment": render(row)}
 
     async def _connect(self, volume: Row, row: Row, connector: Row, *, made: bool) -> Row:
         try:
@@ -167,7 +167,7 @@ class Attachments:
                 return await attachments.get(db, row["id"])
         except Exception:
             if made:
-                await attachments.give_up(self._service, row)
+                await attachments.abandon_attachment(self._service, row)
             raise
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
@@ -182,7 +182,7 @@ class Attachments:
             raise bad_request("The attachment is complete: it cannot be updated.")
         others = [one_of for one_of in others if one_of["id"] != row["id"]]
         attachments.check_host(volume, others, connector.get("host"))
-        return {"attachment": shown(await self._connect(volume, row, connector, made=False))}
+        return {"attachment": render(await self._connect(volume, row, connector, made=False))}
 
     async def complete(self, call: ApiRequest) -> None:
         """Mark an attachment as in use."""
@@ -213,7 +213,7 @@ class Attachments:
         """
         if row["instance_id"] is None or row["status"] != "attached":
             return
-        if not call.may("service_role") and not call.may("context_is_admin"):
+        if not call.is_allowed("service_role") and not call.is_allowed("context_is_admin"):
             raise Fault(
                 409,
                 f"Detach volume from instance {row['instance_id']} using the Compute API",

@@ -81,7 +81,7 @@ class Services:
             ]
         )
 
-    async def _held(self, db: Connection, host: str, binary: str) -> Row | None:
+    async def _get_service_row(self, db: Connection, host: str, binary: str) -> Row | None:
         same = (TABLE.c.host == host, TABLE.c.binary == binary)
         return await rows.fetch_one(db, sa.select(TABLE).where(*same))
 
@@ -98,11 +98,13 @@ class Services:
                     host.partition("@")[0],
                 }:
                     continue
-                service_row = await self._held(db, host, binary)
-                service_bodies.append(self._shown(call, binary, host, service_row or {}))
+                service_row = await self._get_service_row(db, host, binary)
+                service_bodies.append(self._format_service(call, binary, host, service_row or {}))
         return {"services": service_bodies}
 
-    def _shown(self, call: ApiRequest, binary: str, host: str, service_row: Row) -> dict[str, Any]:
+    def _format_service(
+        self, call: ApiRequest, binary: str, host: str, service_row: Row
+    ) -> dict[str, Any]:
         body: dict[str, Any] = {
             "binary": binary,
             "host": host,
@@ -140,7 +142,7 @@ class Services:
 
     async def _set(self, host: str, binary: str, **changes: Any) -> None:
         async with self._database.write() as db:
-            service_row = await self._held(db, host, binary)
+            service_row = await self._get_service_row(db, host, binary)
             row = {
                 "host": host,
                 "binary": binary,

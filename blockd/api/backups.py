@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from blockd.access import about, allowed, own_project, row_of
+from blockd.access import about, allowed, caller_project_id, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both, links
 from blockd.api.schemas import (
@@ -124,7 +124,7 @@ def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     return body
 
 
-def shown(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
+def format_backup(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
     """Format a backup in detail.
 
     `parents` holds the IDs of the backups that have incremental backups depending on them.
@@ -148,7 +148,9 @@ def shown(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
         "has_dependent_backups": row["id"] in parents,
         "links": links(call, "backups", row["id"]),
     }
-    if call.microversion >= (3, 18) and call.may("backup:backup_project_attribute", of=about(row)):
+    if call.microversion >= (3, 18) and call.is_allowed(
+        "backup:backup_project_attribute", of=about(row)
+    ):
         body["os-backup-project-attr:project_id"] = row["project_id"]
     if call.microversion >= (3, 43):
         body["metadata"] = row["metadata"]
@@ -209,7 +211,10 @@ class Backups:
             result_page = await self._page(db, call)
             parents = await backups.children_of(db, *(row["id"] for row in result_page.rows))
         return answer(
-            call, "backups", result_page, [shown(call, row, parents) for row in result_page.rows]
+            call,
+            "backups",
+            result_page,
+            [format_backup(call, row, parents) for row in result_page.rows],
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -217,12 +222,12 @@ class Backups:
         async with self._database.read() as db:
             row = await self._row(db, call)
             parents = await backups.children_of(db, row["id"])
-        return {"backup": shown(call, row, parents)}
+        return {"backup": format_backup(call, row, parents)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start a backup of a volume or of one of its snapshots."""
         body = call.part("backup")
-        project_id = own_project(call)
+        project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:
             if await disabled_services.is_off(db, disabled_services.BACKUP):
@@ -273,7 +278,7 @@ class Backups:
     async def _parent(self, db: Connection, call: ApiRequest, body: Row, volume: Row) -> Row | None:
         if not as_bool(body.get("incremental", False)):
             return None
-        parent = await backups.newest_of(db, volume["id"], own_project(call))
+        parent = await backups.newest_of(db, volume["id"], caller_project_id(call))
         if parent is None:
             raise bad_request("No backups available to do an incremental backup.")
         return parent
@@ -285,7 +290,7 @@ class Backups:
             container = parent["container"]
         return {
             "id": backup_id,
-            "project_id": own_project(call),
+            "project_id": caller_project_id(call),
             "user_id": call.identity.user_id,
             "volume_id": volume["id"],
             "snapshot_id": body.get("snapshot_id"),
@@ -376,7 +381,7 @@ class Backups:
                     db, self._service, call, row["id"], volume, fresh=False, owner=owner
                 )
             else:
-                call.allow("volume:create", of={"project_id": own_project(call)})
+                call.allow("volume:create", of={"project_id": caller_project_id(call)})
                 name = body.get("name") or f"restore_backup_{row['id']}"
                 volume_spec = {"name": name, "backup_id": row["id"], "size": row["size"]}
                 volume = await create_volume.begin(db, self._service, call, volume_spec)
@@ -423,7 +428,7 @@ class Backups:
 
     async def load(self, call: ApiRequest) -> dict[str, Any]:
         """Import an exported backup record."""
-        project_id = own_project(call)
+        project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         body = call.part("backup-record")
         record = decoded(body["backup_url"])
@@ -472,7 +477,7 @@ def imported(service: Service, call: ApiRequest, record: Record) -> Row:
     """
     return {
         "id": record.id,
-        "project_id": own_project(call),
+        "project_id": caller_project_id(call),
         "user_id": call.identity.user_id,
         "volume_id": record.volume_id[:64],
         "snapshot_id": None,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, own_project, row_of
+from blockd.access import about, allowed, caller_project_id, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
 from blockd.api.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
@@ -48,7 +48,7 @@ def brief(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"]}
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_group_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a group snapshot in detail."""
     body = {
         "id": row["id"],
@@ -59,7 +59,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
         "status": row["status"],
         "created_at": instant(row["created_us"]),
     }
-    if call.microversion >= (3, 58) and call.may("group:group_project_attribute"):
+    if call.microversion >= (3, 58) and call.is_allowed("group:group_project_attribute"):
         body["project_id"] = row["project_id"]
     return body
 
@@ -111,19 +111,19 @@ class GroupSnapshots:
         """List group snapshots in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        bodies = [shown(call, row) for row in result_page.rows]
+        bodies = [format_group_snapshot(call, row) for row in result_page.rows]
         return answer(call, "group_snapshots", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-        return {"group_snapshot": shown(call, row)}
+        return {"group_snapshot": format_group_snapshot(call, row)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start a snapshot of every volume in a group, at the same point in time."""
         body = call.part("group_snapshot")
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
             group = await row_of(db, call, groups.TABLE, body["group_id"], "Group")
             call.allow(of=about(group))
@@ -162,7 +162,7 @@ class GroupSnapshots:
         async with self._database.write() as db:
             row = await self._row(db, call)
             await rows.update(db, TABLE, row["id"], changes)
-        return {"group_snapshot": shown(call, {**row, **changes})}
+        return {"group_snapshot": format_group_snapshot(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a group snapshot and all its volume snapshots."""

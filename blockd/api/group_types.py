@@ -49,10 +49,10 @@ RULE, SPEC_RULE = "group:group_types", "group:group_types_specs"
 READ = "group:get_all"  # Permission to list groups also grants read access to group types.
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_group_type(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a group type for an API response."""
     body = {name: row[name] for name in ("id", "name", "description", "is_public")}
-    if call.may("group:access_group_types_specs"):
+    if call.is_allowed("group:access_group_types_specs"):
         body["group_specs"] = row["group_specs"]
     return body
 
@@ -89,7 +89,7 @@ class GroupTypes:
         call.allow(of={"project_id": call.identity.project_id})
         name = call.variables["group_type_id"]
         row = await rows.by_id(db, TABLE, name)
-        if row is None or not (row["is_public"] or call.may("context_is_admin")):
+        if row is None or not (row["is_public"] or call.is_allowed("context_is_admin")):
             raise absent("Group type", name[:80])
         return row
 
@@ -101,7 +101,7 @@ class GroupTypes:
         call.allow(of={"project_id": call.identity.project_id})
         public = call.query.get("is_public")
         where: tuple[sa.ColumnElement[bool], ...] = (TABLE.c.is_public.is_(True),)
-        if call.may("context_is_admin") and public is not None:
+        if call.is_allowed("context_is_admin") and public is not None:
             public_filter = public.strip().lower()
             where = (
                 ()
@@ -110,7 +110,7 @@ class GroupTypes:
             )
         async with self._database.read() as db:
             result_page = await page(db, call, LISTING, *where)
-        bodies = [shown(call, row) for row in result_page.rows]
+        bodies = [format_group_type(call, row) for row in result_page.rows]
         return answer(call, "group_types", result_page, bodies, counts=False)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -129,22 +129,22 @@ class GroupTypes:
         async with self._database.write() as db:
             await groups.check_free(db, row["name"])
             await rows.insert(db, TABLE, row)
-        return {"group_type": shown(call, row)}
+        return {"group_type": format_group_type(call, row)}
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
         """Show the default group type, which takes consistent group snapshots."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            row = await groups.type_named(db, groups.DEFAULT_TYPE)
+            row = await groups.get_type_by_name(db, groups.DEFAULT_TYPE)
         if row is None:
             raise Fault(404, "Default group type can not be found.")
-        return {"group_type": shown(call, row)}
+        return {"group_type": format_group_type(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-        return {"group_type": shown(call, row)}
+        return {"group_type": format_group_type(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name, description or visibility of a group type."""
@@ -163,7 +163,7 @@ class GroupTypes:
             if "name" in changes:
                 await groups.check_free(db, changes["name"], row["id"])
             await self._write(db, row, changes)
-        return {"group_type": shown(call, {**row, **changes})}
+        return {"group_type": format_group_type(call, {**row, **changes})}
 
     async def _write(self, db: Connection, row: Row, changes: Row) -> None:
         changes = {**changes, "updated_us": self._service.now_us()}

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, own_project, row_of
+from blockd.access import about, allowed, caller_project_id, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
@@ -87,7 +87,7 @@ def brief(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"]}
 
 
-def shown(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, Any]:
+def format_group(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, Any]:
     """Format a group in detail."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -106,7 +106,7 @@ def shown(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, An
         body["volumes"] = [one_of["id"] for one_of in members]
     if call.microversion >= (3, 38):
         body["replication_status"] = "disabled"
-    if call.microversion >= (3, 58) and call.may("group:group_project_attribute"):
+    if call.microversion >= (3, 58) and call.is_allowed("group:group_project_attribute"):
         body["project_id"] = row["project_id"]
     return body
 
@@ -173,7 +173,9 @@ class Groups:
         async with self._database.read() as db:
             result_page = await self._page(db, call)
             bodies = [
-                shown(call, row, await groups.volumes_of(db, row["id"]) if with_volumes else None)
+                format_group(
+                    call, row, await groups.volumes_of(db, row["id"]) if with_volumes else None
+                )
                 for row in result_page.rows
             ]
         return answer(call, "groups", result_page, bodies, counts=False)
@@ -184,12 +186,12 @@ class Groups:
         async with self._database.read() as db:
             row = await self._row(db, call)
             members = await groups.volumes_of(db, row["id"]) if with_volumes else None
-        return {"group": shown(call, row, members)}
+        return {"group": format_group(call, row, members)}
 
     def _new_row(self, call: ApiRequest, body: Row, **columns: Any) -> Row:
         return {
             "id": self._service.new_id(),
-            "project_id": own_project(call),
+            "project_id": caller_project_id(call),
             "user_id": call.identity.user_id,
             "name": stripped(body.get("name")),
             "description": stripped(body.get("description")),
@@ -204,7 +206,7 @@ class Groups:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an empty group, which is available immediately."""
         body = call.part("group")
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         zone = body.get("availability_zone") or ZONE
         if zone != ZONE:
             raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
@@ -216,7 +218,7 @@ class Groups:
                     db, call, {"volume_type": reference}, create_volume.Source()
                 )
                 type_ids.append(volume_type["id"])
-            await quotas.check(db, own_project(call), {"groups": 1})
+            await quotas.check(db, caller_project_id(call), {"groups": 1})
             row = self._new_row(
                 call,
                 body,
@@ -231,7 +233,7 @@ class Groups:
         """Create a group from a group snapshot or from another group."""
         body = call.body["create-from-src"]
         pin_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         if bool(pin_id) == bool(source_id):
             raise bad_request("Exactly one of group_snapshot_id and source_group_id must be given.")
         async with self._database.write() as db:
@@ -250,7 +252,7 @@ class Groups:
                 ]
             if not parts:
                 raise bad_request("The source has no volumes.")
-            await quotas.check(db, own_project(call), {"groups": 1})
+            await quotas.check(db, caller_project_id(call), {"groups": 1})
             row = self._new_row(
                 call,
                 body,
@@ -274,7 +276,7 @@ class Groups:
         changes: Row = {
             name: stripped(body[name]) for name in ("name", "description") if name in body
         }
-        joining, leaving = named(body.get("add_volumes")), named(body.get("remove_volumes"))
+        joining, leaving = split_ids(body.get("add_volumes")), split_ids(body.get("remove_volumes"))
         if set(joining) & set(leaving):
             raise bad_request("A volume is both added and removed.")
         async with self._database.write() as db:
@@ -354,6 +356,6 @@ async def groups_get(db: Connection, group_id: str) -> Row:
     return row
 
 
-def named(raw: str | None) -> tuple[str, ...]:
+def split_ids(raw: str | None) -> tuple[str, ...]:
     """Split a comma-separated list of IDs."""
     return tuple(part.strip() for part in (raw or "").split(",") if part.strip())

@@ -60,7 +60,7 @@ def truth(text: str, parameter: str) -> bool:
     raise bad_request(f"Invalid value '{text[:80]}' for {parameter}: it is not a boolean.")
 
 
-def whole(call: ApiRequest, name: str, most: int) -> int | None:
+def parse_query_integer(call: ApiRequest, name: str, most: int) -> int | None:
     """Return a non-negative integer query parameter, or None if it is absent.
 
     Raises:
@@ -77,7 +77,7 @@ def whole(call: ApiRequest, name: str, most: int) -> int | None:
 def all_projects(call: ApiRequest) -> bool:
     """Return True if an administrator requests the resources of all projects."""
     flag_value = call.query.get("all_tenants") or call.query.get("all_projects")
-    admin = call.may("context_is_admin")
+    admin = call.is_allowed("context_is_admin")
     return admin and flag_value is not None and truth(flag_value or "1", "all_tenants")
 
 
@@ -152,10 +152,10 @@ async def page(
 
     `metadata` and `glance_metadata` also act as filters if the table has those columns.
     """
-    limit = whole(call, "limit", OFFSET_MAX)
+    limit = parse_query_integer(call, "limit", OFFSET_MAX)
     limit = LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
-    start = whole(call, "offset", OFFSET_MAX) or 0
-    inside = objects_wanted(call, listing)
+    start = parse_query_integer(call, "offset", OFFSET_MAX) or 0
+    inside = parse_metadata_filters(call, listing)
     statement = (
         sa.select(listing.table.c.id, *(listing.table.c[name] for name in inside))
         .where(*where, *conditions(call, listing))
@@ -186,7 +186,7 @@ async def page(
     return Page([by_id[name] for name in chosen], len(ids), more)
 
 
-def objects_wanted(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
+def parse_metadata_filters(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
     """Return the required keys and values for each filtered metadata column.
 
     Raises:

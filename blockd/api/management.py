@@ -9,11 +9,11 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Any
 
-from blockd.access import own_project
-from blockd.api.listing import whole
+from blockd.access import caller_project_id
+from blockd.api.listing import parse_query_integer
 from blockd.api.paths import both
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
-from blockd.api.snapshots import shown as snapshot_shown
+from blockd.api.snapshots import format_snapshot as snapshot_shown
 from blockd.api.volume_view import context_of, full
 from blockd.operations import manage_existing
 from blockd.service import Service
@@ -89,7 +89,7 @@ class Management:
 
     async def take_volume(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged volume in the volume library under management."""
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         body = {**call.part("volume")}
         body["name"] = stripped(body.get("name"))
         async with self._database.write() as db:
@@ -100,7 +100,7 @@ class Management:
 
     async def take_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged snapshot in the volume library under management."""
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         body = call.part("snapshot")
         info = await manage_existing.in_library(self._service, body["volume_id"])
         async with self._database.write() as db:
@@ -113,7 +113,10 @@ class Management:
         if host is None:
             raise bad_request("Invalid host: name one.")
         manage_existing.check_host(self._service, host)
-        limit, start = whole(call, "limit", 10**6), whole(call, "offset", 10**6) or 0
+        limit, start = (
+            parse_query_integer(call, "limit", 10**6),
+            parse_query_integer(call, "offset", 10**6) or 0,
+        )
         entries = ordered(entries, call.query.get("sort") or "reference:asc")
         marker = call.query.get("marker")
         # The marker is the displayed reference of the previous page's last entry.

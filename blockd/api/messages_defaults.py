@@ -10,7 +10,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.access import allowed, named_project
+from blockd.access import allowed, target_project_id
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
@@ -71,7 +71,7 @@ class Messages:
             ]
         )
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _format_message(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return {
             "id": row["id"],
             "event_id": row["event_id"],
@@ -90,7 +90,7 @@ class Messages:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             result_page = await page(db, call, MESSAGES, *owned(call, messages.TABLE))
-        bodies = [self._shown(call, row) for row in result_page.rows]
+        bodies = [self._format_message(call, row) for row in result_page.rows]
         return answer(call, "messages", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -98,7 +98,7 @@ class Messages:
         async with self._database.read() as db:
             name = call.variables["message_id"]
             row = await allowed(db, call, messages.TABLE, name, "Message")
-        return {"message": self._shown(call, row)}
+        return {"message": self._format_message(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a message."""
@@ -184,7 +184,7 @@ class DefaultTypes:
     async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Set the default volume type of a project."""
         call.allow()
-        target_id, table = named_project(call), volume_types.DEFAULT
+        target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
             kind = await volume_types.for_use(db, call, call.part("default_type")["volume_type"])
             await rows.delete(db, table, table.c.project_id == target_id)

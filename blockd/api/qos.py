@@ -36,7 +36,7 @@ LISTING = Listing(
 )
 
 
-def shown(row: Row) -> dict[str, Any]:
+def format_qos_specs(row: Row) -> dict[str, Any]:
     """Format QoS specs for an API response."""
     return {name: row[name] for name in ("id", "name", "consumer", "specs")}
 
@@ -100,7 +100,9 @@ class QosSpecs:
         call.allow()
         async with self._database.read() as db:
             result_page = await page(db, call, LISTING)
-        return answer(call, "qos_specs", result_page, map(shown, result_page.rows), counts=False)
+        return answer(
+            call, "qos_specs", result_page, map(format_qos_specs, result_page.rows), counts=False
+        )
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create QoS specs."""
@@ -118,13 +120,13 @@ class QosSpecs:
             if await rows.count(db, TABLE, TABLE.c.name == row["name"]):
                 raise conflict(f"QoS Specs {row['name']} already exists.")
             await rows.insert(db, TABLE, row)
-        return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
+        return {"qos_specs": format_qos_specs(row), "links": links(call, "qos-specs", row["id"])}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show QoS specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-        return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
+        return {"qos_specs": format_qos_specs(row), "links": links(call, "qos-specs", row["id"])}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add or update keys in QoS specs."""

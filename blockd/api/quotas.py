@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import named_project
+from blockd.access import target_project_id
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
 from blockd.api.schemas import number, single_key_body
@@ -35,7 +35,7 @@ ABSOLUTE = {
 }
 
 
-def wanted_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[str, int]:
+def parse_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[str, int]:
     """Return the quota limits in a request body, keyed by resource.
 
     Raises:
@@ -70,7 +70,7 @@ class QuotaSets:
 
     def _target(self, call: ApiRequest) -> str:
         call.allow(of={"project_id": call.variables["target_id"]})
-        return named_project(call)
+        return target_project_id(call)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits of a project, and its usage if `usage` is set."""
@@ -100,7 +100,7 @@ class QuotaSets:
         table = quotas.LIMITS
         async with self._database.write() as db:
             current_limits = await quotas.limits_of(db, target_id)
-            for name, limit in wanted_limits(call.part("quota_set"), current_limits).items():
+            for name, limit in parse_limits(call.part("quota_set"), current_limits).items():
                 same = (table.c.project_id == target_id, table.c.resource == name)
                 await rows.delete(db, table, *same)
                 row = {"project_id": target_id, "resource": name, "hard_limit": limit}
@@ -147,7 +147,7 @@ class QuotaClasses:
         table = quotas.CLASSES
         async with self._database.write() as db:
             current_limits = await quotas.defaults(db, name)
-            for resource, limit in wanted_limits(
+            for resource, limit in parse_limits(
                 call.part("quota_class_set"), current_limits
             ).items():
                 same = (table.c.class_name == name, table.c.resource == resource)
@@ -175,7 +175,7 @@ class Limits:
         call.allow(of={"project_id": call.identity.project_id})
         project_id = call.identity.project_id
         other = call.query.get("project_id") or call.query.get("tenant_id")
-        if other and call.microversion >= (3, 39) and call.may("context_is_admin"):
+        if other and call.microversion >= (3, 39) and call.is_allowed("context_is_admin"):
             project_id = other
         async with self._database.read() as db:
             absolute = await self._absolute(db, project_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, own_project, row_of
+from blockd.access import about, allowed, caller_project_id, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
 from blockd.api.schemas import (
@@ -76,7 +76,7 @@ REPORTED = {
 STATUS = ObjectSchema({"status": text(1, 255)}, ["status"])
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a snapshot for an API response."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -100,8 +100,8 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 def extended(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a snapshot with the extended attributes of detailed lists and GET."""
-    body = shown(call, row)
-    if call.may("volume_extension:extended_snapshot_attributes", of=about(row)):
+    body = format_snapshot(call, row)
+    if call.is_allowed("volume_extension:extended_snapshot_attributes", of=about(row)):
         body["os-extended-snapshot-attributes:progress"] = row["progress"]
         body["os-extended-snapshot-attributes:project_id"] = row["project_id"]
     return body
@@ -159,7 +159,7 @@ class Snapshots:
         async with self._database.read() as db:
             result_page = await self._page(db, call)
         return answer(
-            call, "snapshots", result_page, [shown(call, row) for row in result_page.rows]
+            call, "snapshots", result_page, [format_snapshot(call, row) for row in result_page.rows]
         )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
@@ -173,7 +173,7 @@ class Snapshots:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start creating a snapshot."""
         body = call.part("snapshot")
-        call.allow(of={"project_id": own_project(call)})
+        call.allow(of={"project_id": caller_project_id(call)})
         force = as_bool(body.get("force", False))
         if call.microversion >= (3, 66):
             if "force" in body and not force:
@@ -187,13 +187,13 @@ class Snapshots:
             if not force and volume["status"] == "in-use":
                 raise bad_request(f"Volume {volume['id']} is in-use: use force to snapshot it.")
             row = await snapshots.create(db, self._service, call, volume, body)
-        return {"snapshot": shown(call, row)}
+        return {"snapshot": format_snapshot(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-        return {"snapshot": {**extended(call, row), **references.place_of(call, row)}}
+        return {"snapshot": {**extended(call, row), **references.engine_attributes(call, row)}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name or description of a snapshot."""
@@ -207,7 +207,7 @@ class Snapshots:
             row = await self._row(db, call)
             await snapshots.change(db, self._service, row["id"], **changes)
             row = await snapshots.get(db, row["id"])
-        return {"snapshot": shown(call, row)}
+        return {"snapshot": format_snapshot(call, row)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a snapshot."""

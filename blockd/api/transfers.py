@@ -12,7 +12,7 @@ import hmac
 from collections.abc import Sequence
 from typing import Any
 
-from blockd.access import allowed, own_project
+from blockd.access import allowed, caller_project_id
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both, links
 from blockd.api.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
@@ -63,7 +63,7 @@ def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     }
 
 
-def shown(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
+def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """Format a transfer in detail."""
     body = {**brief(call, row, path), "created_at": instant(row["created_us"])}
     if path == NEW and call.microversion >= (3, 55):
@@ -75,7 +75,7 @@ def shown(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     return body
 
 
-def check_whole(pins: Sequence[Row]) -> None:
+def check_not_in_group_snapshot(pins: Sequence[Row]) -> None:
     """Raise a 400 Fault if any snapshot belongs to a group snapshot.
 
     Otherwise the owner of the group snapshot could still delete it after the transfer.
@@ -136,14 +136,14 @@ class Transfers:
             call,
             "transfers",
             result_page,
-            [shown(call, row, self._path) for row in result_page.rows],
+            [format_transfer(call, row, self._path) for row in result_page.rows],
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a transfer."""
         async with self._database.read() as db:
             row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
-        return {"transfer": shown(call, row, self._path)}
+        return {"transfer": format_transfer(call, row, self._path)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a transfer. The auth key is returned only in this response."""
@@ -161,7 +161,7 @@ class Transfers:
             await references.check_free_to_leave(db, volume)
             alone = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
             pins = await volumes.snapshots_of(db, volume["id"])
-            check_whole(pins)
+            check_not_in_group_snapshot(pins)
             for pin in pins:
                 if not alone and pin["status"] != "available":
                     raise bad_request(f"Snapshot {pin['id']} is {pin['status']}.")
@@ -179,7 +179,7 @@ class Transfers:
             }
             await volumes.begin(db, self._service, volume, VolumeEvent.OFFER)
             await rows.insert(db, TABLE, row)
-        return {"transfer": {**shown(call, row, self._path), "auth_key": key}}
+        return {"transfer": {**format_transfer(call, row, self._path), "auth_key": key}}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Cancel a transfer."""
@@ -192,7 +192,7 @@ class Transfers:
 
     async def accept(self, call: ApiRequest) -> dict[str, Any]:
         """Accept a transfer, subject to the quota of the accepting project."""
-        project_id = own_project(call)
+        project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         call.absence_is_open = True
         name, key = call.variables["transfer_id"], call.part("accept")["auth_key"]
@@ -209,9 +209,9 @@ class Transfers:
         return {"transfer": brief(call, row, self._path)}
 
     async def _hand_over(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
-        project_id, user_id = own_project(call), call.identity.user_id
+        project_id, user_id = caller_project_id(call), call.identity.user_id
         pins = await volumes.snapshots_of(db, volume["id"])
-        check_whole(pins)
+        check_not_in_group_snapshot(pins)
         if row["no_snapshots"] and pins:
             raise bad_request("The volume has snapshots, which are not part of the offer.")
         await references.check_free_to_leave(db, volume)

@@ -184,7 +184,9 @@ class VolumeActions:
                     "Retype between encrypted and unencrypted types is not possible: copy the volume."
                 )
             old = await volume_types.find(db, row["volume_type_id"])
-            if old is not None and volume_types.kept(old) != volume_types.kept(kind):
+            if old is not None and volume_types.storage_settings(
+                old
+            ) != volume_types.storage_settings(kind):
                 raise bad_request(
                     "Retype between types that keep data in other ways is not possible: copy the volume."
                 )
@@ -310,7 +312,7 @@ class VolumeActions:
         """Unmanage a volume. It stays in the volume library and can be managed again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await manage_existing.forget_volume(db, row)
+            await manage_existing.unmanage_volume(db, row)
 
     async def migrate(self, call: ApiRequest) -> None:
         """Reject a migration with 501.

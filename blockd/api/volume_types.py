@@ -49,7 +49,7 @@ LISTING = Listing(
 )
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_volume_type(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a volume type, with only the extra specs that the caller may read."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -59,9 +59,9 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
         "os-volume-type-access:is_public": row["is_public"],
     }
     target = {"project_id": call.identity.project_id}
-    if call.may("volume_extension:access_types_extra_specs", of=target):
+    if call.is_allowed("volume_extension:access_types_extra_specs", of=target):
         body["extra_specs"] = readable(call, row["extra_specs"])
-    if call.may("volume_extension:access_types_qos_specs_id", of=target):
+    if call.is_allowed("volume_extension:access_types_qos_specs_id", of=target):
         body["qos_specs_id"] = row["qos_id"]
     return body
 
@@ -76,7 +76,7 @@ USER_VISIBLE = (
 
 def readable(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
     """Return the extra specs that the caller may read."""
-    if call.may("volume_extension:types_extra_specs:read_sensitive"):
+    if call.is_allowed("volume_extension:types_extra_specs:read_sensitive"):
         return extra_specs
     return {name: extra_specs[name] for name in USER_VISIBLE if name in extra_specs}
 
@@ -92,7 +92,13 @@ class VolumeTypes:
         top, single = "/types", "/types/{type_id}"
         rule, access = "volume_extension:type", "volume_extension:volume_type_access"
         actions = [
-            Action("addProjectAccess", f"{access}:addProjectAccess", self.give, 202, PROJECT),
+            Action(
+                "addProjectAccess",
+                f"{access}:addProjectAccess",
+                self.add_project_access,
+                202,
+                PROJECT,
+            ),
             Action("removeProjectAccess", f"{access}:removeProjectAccess", self.take, 202, PROJECT),
         ]
         return both(
@@ -126,7 +132,7 @@ class VolumeTypes:
         An administrator can use `is_public` to list private types or all types.
         """
         self._allow(call)
-        where = self._sight(call)
+        where = self._visibility_conditions(call)
         async with self._database.read() as db:
             result_page = await page(db, call, LISTING, *where)
         required_specs = spec_filter(call)
@@ -139,13 +145,13 @@ class VolumeTypes:
             call,
             "volume_types",
             Page(matches, result_page.total, result_page.more),
-            [shown(call, row) for row in matches],
+            [format_volume_type(call, row) for row in matches],
             counts=False,
         )
 
-    def _sight(self, call: ApiRequest) -> Sequence[sa.ColumnElement[bool]]:
+    def _visibility_conditions(self, call: ApiRequest) -> Sequence[sa.ColumnElement[bool]]:
         public = call.query.get("is_public")
-        if call.may("context_is_admin"):
+        if call.is_allowed("context_is_admin"):
             if public is None:
                 return [TABLE.c.is_public == sa.true()]
             if public.strip().lower() == "none":
@@ -178,7 +184,7 @@ class VolumeTypes:
         async with self._database.write() as db:
             await volume_types.check_free(db, name)
             await rows.insert(db, TABLE, row)
-        body = shown(call, row)
+        body = format_volume_type(call, row)
         body.pop("qos_specs_id", None)
         return {"volume_type": body}
 
@@ -187,13 +193,13 @@ class VolumeTypes:
         self._allow(call)
         async with self._database.read() as db:
             row = await volume_types.default_for(db, call.identity.project_id)
-        return {"volume_type": shown(call, row)}
+        return {"volume_type": format_volume_type(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-        return {"volume_type": shown(call, row)}
+        return {"volume_type": format_volume_type(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name, description or visibility of a volume type."""
@@ -215,7 +221,7 @@ class VolumeTypes:
                 await volume_types.check_free(db, changes["name"], row["id"])
             changes["updated_us"] = self._service.now_us()
             await rows.update(db, TABLE, row["id"], changes)
-        body = shown(call, {**row, **changes})
+        body = format_volume_type(call, {**row, **changes})
         for name in ("os-volume-type-access:is_public", "qos_specs_id"):
             body.pop(name, None)
         return {"volume_type": body}
@@ -249,7 +255,7 @@ class VolumeTypes:
         ]
         return {"volume_type_access": body}
 
-    async def give(self, call: ApiRequest) -> None:
+    async def add_project_access(self, call: ApiRequest) -> None:
         """Grant a project access to a private volume type."""
         project_id = call.body["addProjectAccess"]["project"]
         async with self._database.write() as db:

@@ -40,7 +40,7 @@ def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"], "links": links(call, "volumes", row["id"])}
 
 
-def metadata_shown(row: Row, attached: Sequence[Row]) -> dict[str, str]:
+def format_metadata(row: Row, attached: Sequence[Row]) -> dict[str, str]:
     """Return a volume's metadata plus the `readonly` and `attached_mode` keys."""
     items = dict(row["metadata"])
     if row["read_only"] is not None:
@@ -51,14 +51,14 @@ def metadata_shown(row: Row, attached: Sequence[Row]) -> dict[str, str]:
     return items
 
 
-def attachment_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format an attachment as it appears in a volume body."""
     return {
         "id": row["volume_id"],
         "attachment_id": row["id"],
         "volume_id": row["volume_id"],
         "server_id": row["instance_id"],
-        "host_name": row["host"] if call.may("context_is_admin") else None,
+        "host_name": row["host"] if call.is_allowed("context_is_admin") else None,
         "device": row["mountpoint"],
         "attached_at": instant_or_none(row["attached_us"]),
     }
@@ -66,7 +66,7 @@ def attachment_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
 
 def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """Format a volume in detail, as POST and PUT responses return it."""
-    admin = call.may("context_is_admin")
+    admin = call.is_allowed("context_is_admin")
     attached = [
         attachment_row
         for attachment_row in context.attachments.get(row["id"], ())
@@ -84,7 +84,7 @@ def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
         "volume_type": context.type_names.get(row["volume_type_id"]),
         "snapshot_id": row["snapshot_id"],
         "source_volid": row["source_volid"],
-        "metadata": metadata_shown(row, attached),
+        "metadata": format_metadata(row, attached),
         "links": links(call, "volumes", row["id"]),
         "user_id": row["user_id"],
         "bootable": str(row["bootable"]).lower(),
@@ -92,7 +92,7 @@ def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
         "replication_status": None,
         "consistencygroup_id": None,
         "multiattach": row["multiattach"],
-        "attachments": [attachment_shown(call, attachment_row) for attachment_row in attached],
+        "attachments": [format_attachment(call, attachment_row) for attachment_row in attached],
         "migration_status": row["migration_status"] if admin else None,
     }
     body.update(_by_version(call, row, admin=admin))
@@ -126,11 +126,11 @@ def extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     if row["image_metadata"]:
         body["volume_image_metadata"] = row["image_metadata"]
     target = about(row)
-    if call.may("volume_extension:volume_host_attribute", of=target):
+    if call.is_allowed("volume_extension:volume_host_attribute", of=target):
         body["os-vol-host-attr:host"] = context.service.pool if row["placed"] else None
-    if call.may("volume_extension:volume_tenant_attribute", of=target):
+    if call.is_allowed("volume_extension:volume_tenant_attribute", of=target):
         body["os-vol-tenant-attr:tenant_id"] = row["project_id"]
-    if call.may("volume_extension:volume_mig_status_attribute", of=target):
+    if call.is_allowed("volume_extension:volume_mig_status_attribute", of=target):
         body["os-vol-mig-status-attr:migstat"] = row["migration_status"]
         body["os-vol-mig-status-attr:name_id"] = None
     return body

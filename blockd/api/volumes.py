@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.access import about, allowed, own_project
+from blockd.access import about, allowed, caller_project_id
 from blockd.api.listing import Listing, Page, answer, conditions, owned, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
@@ -88,7 +88,7 @@ def listing_for(call: ApiRequest) -> Listing:
         more["group_id"] = "group_id"
     if call.microversion >= (3, 65):
         more["consumes_quota"] = "consumes_quota"
-    if call.may("context_is_admin"):
+    if call.is_allowed("context_is_admin"):
         more.update({"id": "id", "user_id": "user_id", "snapshot_id": "snapshot_id"})
     return LISTING._replace(filters={**FILTERS, **more})
 
@@ -184,7 +184,7 @@ class Volumes:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start creating a volume."""
         body = dict(call.part("volume"))
-        call.allow(of={"project_id": own_project(call), "user_id": call.identity.user_id})
+        call.allow(of={"project_id": caller_project_id(call), "user_id": call.identity.user_id})
         unknown = [name for name in body if name not in ATTRIBUTES]
         if unknown and call.microversion >= STRICT_SINCE:
             raise bad_request(
@@ -221,7 +221,9 @@ class Volumes:
         async with self._database.read() as db:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             context = await context_of(db, self._service, [row])
-        return {"volume": {**extended(call, row, context), **references.place_of(call, row)}}
+        return {
+            "volume": {**extended(call, row, context), **references.engine_attributes(call, row)}
+        }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name, description or metadata of a volume."""

@@ -83,6 +83,6 @@ def check(data: bytes, chunk: Chunk) -> bytes:
     return data
 
 
-def own_objects(manifest: Manifest, prefix: str) -> int:
+def count_own_objects(manifest: Manifest, prefix: str) -> int:
     """Count the objects stored under a backup's prefix, including the manifest."""
     return 1 + sum(1 for chunk in manifest.chunks.values() if chunk.name.startswith(f"{prefix}/"))

@@ -50,7 +50,7 @@ async def check_no_server(
     The compute service is consulted for every attachment, because `instance_id` is supplied by the
     client.
     """
-    if not context.may("service_role"):
+    if not context.is_allowed("service_role"):
         attachment_ids = [row["id"] for row in attachment_rows]
         await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
 
@@ -101,7 +101,7 @@ async def reserve(
     """
     shared = volume["multiattach"] and volume["status"] in RESTING
     free = ("available", "creating") if unmade else ("available",)
-    status_allowed = volume["status"] in free or service.env.quirk("status-not-asked")
+    status_allowed = volume["status"] in free or service.env.mutant_enabled("status-not-asked")
     if not shared and (not status_allowed or await volumes.attachments_of(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current status is"
@@ -120,7 +120,7 @@ async def expire(db: Connection, service: Service, context: RequestContext, row:
     await job_queue.add(db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_S)
 
 
-async def give_up(service: Service, row: Row) -> None:
+async def abandon_attachment(service: Service, row: Row) -> None:
     """Close and delete an attachment that was never returned to a client.
 
     If the daemon that may export it is unreachable, the expiry job does the cleanup.
@@ -280,7 +280,7 @@ async def settle_status(db: Connection, service: Service, volume_id: str) -> Non
         await job_queue.end_for(db, volume_id, "volume.unstick")
 
 
-def named(attachment_rows: list[Row], attachment_id: str | None) -> Row | None:
+def select_attachment(attachment_rows: list[Row], attachment_id: str | None) -> Row | None:
     """Return the attachment with the given ID, or the only one if no ID is given.
 
     Raises:

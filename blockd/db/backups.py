@@ -78,7 +78,7 @@ async def newest_of(db: Connection, volume_id: str, project_id: str) -> Row | No
     return await rows.fetch_one(db, statement.limit(1))
 
 
-async def being_made(db: Connection, volume_id: str) -> list[Row]:
+async def list_creating(db: Connection, volume_id: str) -> list[Row]:
     """Return the backups that are still reading from a volume or its snapshots."""
     return await rows.filter_by(db, TABLE, volume_id=volume_id, status="creating")
 

@@ -22,7 +22,7 @@ DEFAULT_TYPE = "default_cgsnapshot_type"
 
 async def ensure_default(db: Connection, service: Service) -> None:
     """Create the default group type if it does not exist."""
-    if await type_named(db, DEFAULT_TYPE) is None:
+    if await get_type_by_name(db, DEFAULT_TYPE) is None:
         row = {
             "id": service.new_id(),
             "name": DEFAULT_TYPE,
@@ -35,15 +35,15 @@ async def ensure_default(db: Connection, service: Service) -> None:
         await rows.insert(db, TYPES, row)
 
 
-async def type_named(db: Connection, name: str) -> Row | None:
+async def get_type_by_name(db: Connection, name: str) -> Row | None:
     """Return the group type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
 
 
 async def type_of(db: Connection, context: RequestContext, reference: str) -> Row:
     """Return a visible group type by ID or name, or raise a 404 Fault."""
-    row = await rows.by_id(db, TYPES, reference) or await type_named(db, reference)
-    if row is None or not (row["is_public"] or context.may("context_is_admin")):
+    row = await rows.by_id(db, TYPES, reference) or await get_type_by_name(db, reference)
+    if row is None or not (row["is_public"] or context.is_allowed("context_is_admin")):
         context.absence_is_open = True
         raise absent("Group type", reference[:80])
     return row
@@ -51,7 +51,7 @@ async def type_of(db: Connection, context: RequestContext, reference: str) -> Ro
 
 async def check_free(db: Connection, name: str, but: str = "") -> None:
     """Raise a 409 Fault if another group type has this name."""
-    row = await type_named(db, name)
+    row = await get_type_by_name(db, name)
     if row is not None and row["id"] != but:
         raise conflict(f"Group Type {name[:80]} already exists.")
 

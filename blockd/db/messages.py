@@ -60,6 +60,6 @@ async def tell(
     )
 
 
-async def forget_before(db: Connection, now_us: int) -> int:
+async def purge_expired(db: Connection, now_us: int) -> int:
     """Delete expired messages and return their count."""
     return await rows.delete(db, TABLE, TABLE.c.expires_us <= now_us)

@@ -33,7 +33,7 @@ ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.LET_GO)
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
-def place_of(context: RequestContext, row: Row) -> Row:
+def engine_attributes(context: RequestContext, row: Row) -> Row:
     """Return the volume library IDs of a volume or snapshot, for services only.
 
     Other callers get an empty dict.

@@ -38,7 +38,7 @@ RETENTION_S_MAX = 30 * 86_400
 
 async def ensure_default(db: Connection, service: Service) -> None:
     """Create the default volume type if it does not exist."""
-    if await named(db, DEFAULT_NAME) is None:
+    if await get_by_name(db, DEFAULT_NAME) is None:
         await rows.insert(
             db,
             TABLE,
@@ -56,14 +56,14 @@ async def ensure_default(db: Connection, service: Service) -> None:
         )
 
 
-async def named(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> Row | None:
     """Return the volume type with this name, or None."""
     return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
 async def find(db: Connection, reference: str) -> Row | None:
     """Return the volume type with this ID or name, or None."""
-    return await rows.by_id(db, TABLE, reference) or await named(db, reference)
+    return await rows.by_id(db, TABLE, reference) or await get_by_name(db, reference)
 
 
 async def has_access(db: Connection, row: Row, project_id: str) -> bool:
@@ -81,7 +81,8 @@ async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
     context.absence_is_open = True
     row = await rows.by_id(db, TABLE, type_id)
     if row is None or not (
-        context.may("context_is_admin") or await has_access(db, row, context.identity.project_id)
+        context.is_allowed("context_is_admin")
+        or await has_access(db, row, context.identity.project_id)
     ):
         raise absent("Volume type", type_id[:80])
     return row
@@ -91,7 +92,8 @@ async def for_use(db: Connection, context: RequestContext, reference: str) -> Ro
     """Return a type that the caller may use by ID or name, or raise a 404 Fault."""
     row = await find(db, reference)
     allowed = row is not None and (
-        context.may("context_is_admin") or await has_access(db, row, context.identity.project_id)
+        context.is_allowed("context_is_admin")
+        or await has_access(db, row, context.identity.project_id)
     )
     if row is None or not allowed:
         context.absence_is_open = True
@@ -103,7 +105,7 @@ async def default_for(db: Connection, project_id: str) -> Row:
     """Return a project's default volume type, falling back to the global default."""
     statement = sa.select(TABLE).join(DEFAULT, DEFAULT.c.type_id == TABLE.c.id)
     row = await rows.fetch_one(db, statement.where(DEFAULT.c.project_id == project_id))
-    row = row or await named(db, DEFAULT_NAME)
+    row = row or await get_by_name(db, DEFAULT_NAME)
     assert row is not None, "the default type cannot be deleted"
     return row
 
@@ -115,7 +117,7 @@ async def in_use(db: Connection, type_id: str) -> bool:
 
 async def check_free(db: Connection, name: str, but: str = "") -> None:
     """Raise a 409 Fault if another volume type has this name."""
-    row = await named(db, name)
+    row = await get_by_name(db, name)
     if row is not None and row["id"] != but:
         raise conflict(f"Volume Type {name[:80]} already exists.")
 
@@ -145,7 +147,7 @@ def retention_s(row: Row) -> int:
     return min(int(raw), RETENTION_S_MAX) if raw.isascii() and raw.isdecimal() else 0
 
 
-def kept(row: Row) -> tuple[str | None, int]:
+def storage_settings(row: Row) -> tuple[str | None, int]:
     """Return a type's storage policy and its retention time in seconds."""
     return policy_of(row), retention_s(row)
 

@@ -28,14 +28,14 @@ async def get(db: Connection, volume_id: str) -> Row:
     return row
 
 
-def _tell(db: Connection, volume_id: str, changes: Mapping[str, object]) -> None:
+def _notify_accounting(db: Connection, volume_id: str, changes: Mapping[str, object]) -> None:
     if not ACCOUNTED.isdisjoint(changes):
         changed(db, "volume", volume_id)
 
 
 async def change(db: Connection, service: Service, volume_id: str, **changes: object) -> None:
     """Update columns of a volume and set its update time."""
-    _tell(db, volume_id, changes)
+    _notify_accounting(db, volume_id, changes)
     await rows.update(db, TABLE, volume_id, {**changes, "updated_us": service.now_us()})
 
 
@@ -46,7 +46,7 @@ async def move(
 
     `changes` are written together with the new status.
     """
-    _tell(db, volume_id, changes)
+    _notify_accounting(db, volume_id, changes)
     to = event.value
     if to.to == AT_REST:
         attachment_rows = await attachments_of(db, volume_id)

@@ -19,7 +19,7 @@ from blockd.db import backups, messages, references, snapshots, volumes
 from blockd.db import job_queue as queue
 from blockd.db.volume_types import TABLE as TYPES
 from blockd.jobs.handler import Finish, JobHandler, nothing
-from blockd.jobs.volumes import make_empty
+from blockd.jobs.volumes import create_empty
 from blockd.operations import export_placement
 from blockd.operations.copy_volume import WrittenSince, last_writer
 from blockd.service import GIB, Service
@@ -126,7 +126,7 @@ async def create(service: Service, work: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         changes = {
-            "object_count": manifest.own_objects(new_manifest, row["prefix"]),
+            "object_count": manifest.count_own_objects(new_manifest, row["prefix"]),
             "manifest_digest": manifest.digest_of(data),
             "engine_id": engine_id,
             "engine_snapshot_id": pin,
@@ -144,7 +144,7 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
     The newest pin is kept for the next incremental backup.
     """
     async with service.database.read() as db:
-        making = await backups.being_made(db, row["volume_id"])
+        making = await backups.list_creating(db, row["volume_id"])
     needed_pins = {
         pin,
         *(f"backup-{backup_row[name]}" for backup_row in making for name in ("id", "parent_id")),
@@ -187,7 +187,7 @@ async def restore(service: Service, work: Row) -> Finish:
     if contents.size > volume["size"] * GIB:
         raise Refused("TooLarge", "the backup is larger than the volume")
     if parameters["fresh"]:
-        await make_empty(service, volume, kind or {"extra_specs": {}})
+        await create_empty(service, volume, kind or {"extra_specs": {}})
     else:
         await references.check_unread(service, volume["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.

@@ -93,7 +93,7 @@ async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Restore the volume's status and delete the incomplete image."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.UPLOADED)
-    await service.images.give_up(db, work["parameters"]["image_id"])
+    await service.images.delete_if_incomplete(db, work["parameters"]["image_id"])
     row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
     if row is not None:
         await queue.follow(db, service, work, "volume.unpin", row["engine_id"], pin=pin_of(work))

@@ -41,7 +41,7 @@ async def _rows(service: Service, work: Row) -> tuple[Row, Row]:
     return row, kind or {"extra_specs": {}}
 
 
-async def make_empty(service: Service, row: Row, kind: Row) -> None:
+async def create_empty(service: Service, row: Row, kind: Row) -> None:
     """Create an empty library volume for a volume row."""
     await service.volumes.create(
         row["engine_id"],
@@ -52,7 +52,7 @@ async def make_empty(service: Service, row: Row, kind: Row) -> None:
     )
 
 
-async def make_from(
+async def create_from_pin(
     service: Service, row: Row, kind: Row, source_id: str, snapshot_id: str, *, of: str = ""
 ) -> None:
     """Create a library volume from a pin of another volume.
@@ -71,7 +71,7 @@ async def make_from(
             of=of,
         )
         return
-    await make_empty(service, row, kind)
+    await create_empty(service, row, kind)
     await copy(service.volumes, source_id, snapshot_id, row["engine_id"], of=of)
 
 
@@ -80,16 +80,18 @@ async def create(service: Service, work: Row) -> Finish:
     row, kind = await _rows(service, work)
     parameters = work["parameters"]
     if parameters["source"] == "snapshot":
-        await make_from(
+        await create_from_pin(
             service, row, kind, parameters["engine_id"], parameters["engine_snapshot_id"]
         )
     elif parameters["source"] == "volume":
         await _from_volume(service, row, kind, parameters)
     elif parameters["source"] == "image":
         location = await service.images.location(parameters["image_id"])
-        await make_from(service, row, kind, location.volume_id, location.snapshot_id, of=IMAGES)
+        await create_from_pin(
+            service, row, kind, location.volume_id, location.snapshot_id, of=IMAGES
+        )
     else:
-        await make_empty(service, row, kind)
+        await create_empty(service, row, kind)
         if "filesystem" in parameters:
             filesystem = Filesystem(**parameters["filesystem"])
             await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
@@ -108,7 +110,7 @@ async def _from_volume(service: Service, row: Row, kind: Row, parameters: Row) -
         await service.volumes.snapshot(
             parameters["engine_id"], pin, time_us=parameters.get("time_us")
         )
-    await make_from(service, row, kind, parameters["engine_id"], pin)
+    await create_from_pin(service, row, kind, parameters["engine_id"], pin)
     await service.volumes.drop_snapshot(parameters["engine_id"], pin)
 
 
@@ -166,7 +168,7 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
     await messages.tell(db, service, work, f"delete volume:{reason}")
 
 
-async def let_go(service: Service, work: Row) -> Finish:
+async def retry_delete_with_server(service: Service, work: Row) -> Finish:
     """Retry deleting a volume that was busy when its server was deleted.
 
     The references to the volume are checked again.
@@ -175,7 +177,7 @@ async def let_go(service: Service, work: Row) -> Finish:
     context = RequestContext(service.policy, identity, request_id=work["request_id"])
 
     async def finish(db: Connection) -> None:
-        await delete_volume.let_go(db, service, context, work["subject_id"])
+        await delete_volume.delete_if_unreferenced(db, service, context, work["subject_id"])
 
     return finish
 
@@ -243,7 +245,7 @@ async def reimage(service: Service, work: Row) -> Finish:
     parameters = work["parameters"]
     location = await service.images.location(parameters["image_id"])
     fresh = {**row, "engine_id": parameters["engine_id"]}
-    await make_from(service, fresh, kind, location.volume_id, location.snapshot_id, of=IMAGES)
+    await create_from_pin(service, fresh, kind, location.volume_id, location.snapshot_id, of=IMAGES)
 
     async def finish(db: Connection) -> None:
         about = {"bootable": True, "image_metadata": parameters["image_metadata"]}
@@ -268,7 +270,7 @@ async def on_reimage_failure(service: Service, db: Connection, work: Row, reason
     await messages.tell(db, service, work, f"reimage volume:{reason}")
 
 
-async def tidy_library(service: Service, work: Row) -> Finish:
+async def purge_library_volume(service: Service, work: Row) -> Finish:
     """Delete a replaced or never-used library volume if it is unreferenced now."""
     await references.remove(service, work["subject_id"])
     return nothing
@@ -304,11 +306,11 @@ HANDLERS = {
     queue.COPY: JobHandler(create, on_create_failure),
     "volume.refuse": JobHandler(refuse, on_create_failure),
     "volume.delete": JobHandler(delete, on_delete_failure),
-    queue.LET_GO: JobHandler(let_go),
+    queue.LET_GO: JobHandler(retry_delete_with_server),
     "volume.extend": JobHandler(extend, on_extend_failure),
     "volume.revert": JobHandler(revert, on_revert_failure),
     "volume.reimage": JobHandler(reimage, on_reimage_failure),
-    "volume.tidy": JobHandler(tidy_library),
+    "volume.tidy": JobHandler(purge_library_volume),
     "volume.unpin": JobHandler(unpin),
     "volume.unstick": JobHandler(unstick),
 }

@@ -245,7 +245,7 @@ class Transmission(asyncio.BufferedProtocol):
         errors.
         """
         durable = self._is_durable(request)
-        if durable or not self._export.free or self._refusal(request) is not None:
+        if durable or not self._export.free or self._validation_error(request) is not None:
             return False
         mark = object()
         on_done = partial(self._taken, request, len(payload), mark)
@@ -283,7 +283,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     def _flushed(self, request: Request) -> bool:
         """Reply to a flush immediately if nothing is pending, and return True if so."""
-        if not self._export.free or self._refusal(request) is not None:
+        if not self._export.free or self._validation_error(request) is not None:
             return False
         try:
             if not self._export.disk.flushed():
@@ -309,7 +309,7 @@ class Transmission(asyncio.BufferedProtocol):
     async def _run(self, request: Request, payload: bytes | bytearray) -> None:
         """Run one request and send its success or error reply."""
         try:
-            error = self._refusal(request)
+            error = self._validation_error(request)
             if error is None:
                 await self._export.admit(
                     writing=request.command in WRITING, byte_count=self._cost(request)
@@ -331,7 +331,7 @@ class Transmission(asyncio.BufferedProtocol):
     def _cost(request: Request) -> int:
         return request.length if request.command in {Command.READ, Command.WRITE} else 0
 
-    def _refusal(self, request: Request) -> tuple[Error, str] | None:
+    def _validation_error(self, request: Request) -> tuple[Error, str] | None:
         """Return the error and message for an invalid request, or None if it is valid."""
         command = request.command
         if command not in ALLOWED:
@@ -347,9 +347,9 @@ class Transmission(asyncio.BufferedProtocol):
             return Error.EPERM, "the export is read-only"
         if command == Command.FLUSH:
             return (Error.EINVAL, "a flush has no range") if request.length else None
-        return self._range_refusal(request, command)
+        return self._range_error(request, command)
 
-    def _range_refusal(self, request: Request, command: int) -> tuple[Error, str] | None:
+    def _range_error(self, request: Request, command: int) -> tuple[Error, str] | None:
         if request.offset + request.length > self._export.disk.size:
             number = Error.ENOSPC if command in WRITING else Error.EINVAL
             return number, "the range goes beyond the end"

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from blockd.access import own_project, row_of
+from blockd.access import caller_project_id, row_of
 from blockd.api.schemas import as_bool, number, stripped
 from blockd.db import (
     backups,
@@ -101,7 +101,7 @@ def root_snapshot(image: Image) -> str | None:
     return roots[0].snapshot_id if roots else None
 
 
-async def check_named_snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> None:
+async def check_image_snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> None:
     """Raise a 404 Fault unless a snapshot named by an image is in the caller's project.
 
     Any user can write image properties, and privileged services read them.
@@ -158,11 +158,11 @@ async def source_of(
 async def _image(
     db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Source:
-    context.allow("volume:create_from_image", of={"project_id": own_project(context)})
+    context.allow("volume:create_from_image", of={"project_id": caller_project_id(context)})
     image = await image_of(db, service, context, reference)
     snapshot_id = root_snapshot(image)
     if snapshot_id:
-        await check_named_snapshot(db, context, snapshot_id)
+        await check_image_snapshot(db, context, snapshot_id)
         return await _snapshot(db, context, snapshot_id)
     return Source(
         "image",
@@ -286,10 +286,10 @@ async def type_of(
         source.type_name
     ):  # The name is an image property, which an unprivileged user may have written.
         row = await volume_types.for_use(db, context, source.type_name)
-        if not await volume_types.has_access(db, row, own_project(context)):
+        if not await volume_types.has_access(db, row, caller_project_id(context)):
             raise absent("Volume type", source.type_name[:80])
         return row
-    return await volume_types.default_for(db, own_project(context))
+    return await volume_types.default_for(db, caller_project_id(context))
 
 
 async def begin(
@@ -306,7 +306,7 @@ async def begin(
     Raises:
         Fault: 400, 403, 404 or 409 for an invalid request, 413 if a quota would be exceeded.
     """
-    project_id = own_project(context)
+    project_id = caller_project_id(context)
     source = await source_of(db, service, context, body)
     if filesystem is not None:
         assert source.kind == "empty", "only a blank volume is formatted"

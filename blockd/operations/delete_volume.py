@@ -57,7 +57,9 @@ async def begin(
     )
 
 
-async def let_go(db: Connection, service: Service, context: RequestContext, volume_id: str) -> None:
+async def delete_if_unreferenced(
+    db: Connection, service: Service, context: RequestContext, volume_id: str
+) -> None:
     """Delete a volume that another service no longer needs, unless it is referenced.
 
     The volume must belong to the caller's project. If jobs still use it or its last snapshots are
@@ -128,13 +130,13 @@ async def check(
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
     snapshot_rows = await volumes.snapshots_of(db, row["id"])
-    if snapshot_rows and not cascade and not service.env.quirk("snapshots-not-asked"):
+    if snapshot_rows and not cascade and not service.env.mutant_enabled("snapshots-not-asked"):
         raise bad_request(
             f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete these first."
         )
     for snapshot_row in snapshot_rows:
         foreign = snapshot_row["project_id"] != row["project_id"]
-        if foreign and not force and not context.may("context_is_admin"):
+        if foreign and not force and not context.is_allowed("context_is_admin"):
             raise bad_request(f"Volume {row['id']} has snapshots that belong to another project.")
         idle = force or snapshot_row["status"] in {"available", "error", "deleting"}
         if snapshot_row["group_snapshot_id"] or not idle:

@@ -33,10 +33,10 @@ NOBODY = "nobody"  # The owner name used to attach a volume only to fence its pr
 
 def node_of(row: Row) -> str:
     """Return the node that exports an attachment, where "" means the API's node."""
-    return _told(row, "node")
+    return _connection_field(row, "node")
 
 
-def _told(row: Row, name: str) -> str:
+def _connection_field(row: Row, name: str) -> str:
     data = (row["connection"] or {}).get("data") or {}
     return str(data.get(name) or "")
 
@@ -113,7 +113,7 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     Raises:
         Unavailable: The node is up but its block daemon is unreachable.
     """
-    via = _told(row, "via")
+    via = _connection_field(row, "via")
     if via:
         await _close_at(service, via, row["id"])
     node = node_of(row) if row["connection"] else service.nodes.near(host)
@@ -145,8 +145,8 @@ async def _end_ways(service: Service, volume_id: str, node: str) -> None:
         if attachment_row["connection"] and node_of(attachment_row) == node
     ]
     for attachment_row in lost:
-        if _told(attachment_row, "via"):
-            await _close_at(service, _told(attachment_row, "via"), attachment_row["id"])
+        if _connection_field(attachment_row, "via"):
+            await _close_at(service, _connection_field(attachment_row, "via"), attachment_row["id"])
     async with service.database.write() as db:
         ids = [attachment_row["id"] for attachment_row in lost]
         await rows.update_where(db, table, {"connection": None}, table.c.id.in_(ids))

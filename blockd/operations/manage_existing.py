@@ -11,7 +11,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.access import own_project
+from blockd.access import caller_project_id
 from blockd.db import quotas, references, snapshots, volume_types, volumes
 from blockd.operations.create_volume import new_row
 from blockd.service import GIB, Service
@@ -48,7 +48,7 @@ def check_host(service: Service, host: object) -> None:
         raise bad_request(f"Host {str(host)[:80]} is not there.")
 
 
-async def forget_volume(db: Connection, row: Row) -> None:
+async def unmanage_volume(db: Connection, row: Row) -> None:
     """Unmanage a volume, or raise a 400 Fault if it is in use."""
     volumes.check_status(row, "available", "error")
     if await volumes.snapshots_of(db, row["id"]):
@@ -96,9 +96,9 @@ async def take_volume(db: Connection, service: Service, context: RequestContext,
     kind = (
         await volume_types.for_use(db, context, type_reference)
         if type_reference
-        else await volume_types.default_for(db, own_project(context))
+        else await volume_types.default_for(db, caller_project_id(context))
     )
-    project_id, size = own_project(context), unmanaged_row["size"]
+    project_id, size = caller_project_id(context), unmanaged_row["size"]
     await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
     row = new_row(service, context, body, size=size, kind=kind)
     row.update(

@@ -59,7 +59,7 @@ async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dic
     return left
 
 
-async def run_for_ever(service: Service) -> None:
+async def run_forever(service: Service) -> None:
     """Close stale exports every `EVERY_S` seconds."""
     left: dict[str, set[str]] = {}
     while True:

@@ -72,10 +72,10 @@ async def begin(
     await job_queue.add(
         db, service, call, "volume.upload", row["id"], deadline_s=7200, image_id=image.id
     )
-    return await _shown(db, row, image.id, attributes)
+    return await _format_upload(db, row, image.id, attributes)
 
 
-async def _shown(
+async def _format_upload(
     db: Connection, row: Row, image_id: str, attributes: dict[str, Any]
 ) -> dict[str, Any]:
     kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])

@@ -16,7 +16,7 @@ from cli.cloud import compute_prerequisites
 from cli.options import data_option
 from core.errors import Unavailable
 from core.installation import Installation
-from core.runtime.netns import host_namespace, named
+from core.runtime.netns import host_namespace, list_namespaces
 
 STOP_TIMEOUT_S = 150.0
 TELL_S = 3.0
@@ -43,7 +43,7 @@ def is_left(installation: Installation) -> bool:
     """
     if not installation.exists or installation.supervisor_pid() is not None:
         return False
-    return bool(helpers_of(installation) or named(host_namespace(installation)))
+    return bool(helpers_of(installation) or list_namespaces(host_namespace(installation)))
 
 
 def clean_up_leftovers(installation: Installation) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from cli.cloud.public_address import uses_own_certificate
+from cli.cloud.public_address import uses_self_signed_certificate
 from cli.credentials import credentials_of
 from cli.locate_data_dir import VARIABLE
 from cli.options import credentials_option
@@ -19,7 +19,7 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
     """Return the environment variables for OpenStack, S3 and Swift clients."""
     config = installation.config()
     values = _variables(installation, secrets, object_url(config), identity_url(config))
-    if uses_own_certificate(installation, config):
+    if uses_self_signed_certificate(installation, config):
         if not config.public_url:
             values["OS_CACERT"] = config.certificate
         if not config.public_object_url:

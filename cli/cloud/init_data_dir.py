@@ -180,9 +180,9 @@ def install(
         store.write(build(draft, None).epoch)
         store.write_draft(draft)
     if cluster_listen is not None:
-        from noded.primary import found
+        from noded.primary import create_cluster
 
-        found(installation, config)
+        create_cluster(installation, config)
     installation.write(config, new_secrets())
 
 

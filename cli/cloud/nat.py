@@ -87,12 +87,12 @@ async def egress_problem(installation: Installation, command: str) -> str:
             for agent in agents["agents"]
             for physical in agent["configurations"].get("bridge_mappings", ())
         },
-        rules=own_rules(),
+        rules=read_host_ruleset(),
         command=command,
     )
 
 
-def own_rules() -> str:
+def read_host_ruleset() -> str:
     """Return the machine's nftables IPv4 rules, as far as this user can read them.
 
     Return "" if IP forwarding is off.

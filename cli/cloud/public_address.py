@@ -123,20 +123,22 @@ def checked(url: str) -> str:
     return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}{port}"
 
 
-def keep_own_certificate(installation: Installation) -> None:
+def refresh_self_signed_certificate(installation: Installation) -> None:
     """Create or renew the self-signed certificate, if the cloud uses one.
 
     It is renewed when its names change or it nears expiry.
     """
     config = installation.config()
-    if not uses_own_certificate(installation, config):
+    if not uses_self_signed_certificate(installation, config):
         return
     from cli.cloud import self_signed
 
-    self_signed.make(*installation.own_certificate, names_of(config), dt.datetime.now(dt.UTC))
+    self_signed.ensure_certificate(
+        *installation.own_certificate, names_of(config), dt.datetime.now(dt.UTC)
+    )
 
 
-def uses_own_certificate(installation: Installation, config: Config) -> bool:
+def uses_self_signed_certificate(installation: Installation, config: Config) -> bool:
     """Return True if the cloud uses its self-signed certificate."""
     return config.certificate == str(installation.own_certificate[0])
 

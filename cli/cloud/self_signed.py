@@ -25,7 +25,9 @@ RENEWED = dt.timedelta(days=400)  # Renew this long before expiry.
 CLOCKS_DIFFER = dt.timedelta(days=1)
 
 
-def make(certificate: Path, key: Path, names: Sequence[str], now: dt.datetime) -> None:
+def ensure_certificate(
+    certificate: Path, key: Path, names: Sequence[str], now: dt.datetime
+) -> None:
     """Write a certificate and key for `names`, unless the existing ones still match.
 
     `names` lists host names and addresses, with the most common one first.

@@ -23,7 +23,7 @@ from apid.operate.processes import processes
 from apid.operate.shared_disks import shared_disk_warning
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
-from cli.cloud.public_address import keep_own_certificate, public_options
+from cli.cloud.public_address import public_options, refresh_self_signed_certificate
 from cli.cluster.readdress import (
     apply_new_address,
     check_addresses,
@@ -109,7 +109,7 @@ def up(
     if installation.supervisor_pid() is not None:
         if devices:
             check_same_devices(installation, split(devices))
-        check_unchanged(installation, named_options(), public)
+        check_unchanged(installation, explicit_options(), public)
         click.echo(panel(installation, "already running"))
         return
     wait_for_leftovers(installation)
@@ -137,7 +137,7 @@ def up(
     else:
         if devices:
             check_same_devices(installation, split(devices))
-        cli_options = named_options()
+        cli_options = explicit_options()
         check_same_settings(installation.config(), cli_options)
         overrides = {
             name: cli_options[name] for name in (*PLACE, "database") if cli_options.get(name)
@@ -148,7 +148,7 @@ def up(
         )
         change(installation, {**overrides, **public}, cluster_listen, plain_links=plain_links)
     move(installation, public)
-    keep_own_certificate(installation)
+    refresh_self_signed_certificate(installation)
     config = installation.config()
     check_addresses(config)
     check_storage_classes(installation)
@@ -304,7 +304,7 @@ def welcome(installation: Installation, began: float) -> None:
         click.echo("               The APIs return 503, and start when the database responds.")
         warn_of_devices(installation)
         return
-    notices = make_servers_possible(installation)
+    notices = prepare_compute(installation)
     click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
     warn_of_devices(installation)
     for name, text in notices.items():
@@ -327,7 +327,7 @@ def warn_of_devices(installation: Installation) -> None:
         click.echo(f"  warning      {warning}")
 
 
-def make_servers_possible(installation: Installation) -> dict[str, str]:
+def prepare_compute(installation: Installation) -> dict[str, str]:
     """Seed the default compute resources once and wait until servers can be created.
 
     Returns:
@@ -402,7 +402,7 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
         )
 
 
-def named_options() -> dict[str, object]:
+def explicit_options() -> dict[str, object]:
     """Return the options that were given explicitly on the command line."""
     context = click.get_current_context()
     line = click.core.ParameterSource.COMMANDLINE

@@ -40,7 +40,7 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Membership, check_member
 from core.rpc.mtls import ROSTER, Trust
 from noded import wire
-from noded.gossip import ask
+from noded.gossip import call_node
 from ring.store import RingStore
 
 ANSWER_S = 3.0
@@ -71,10 +71,10 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     installation = Installation(data)
     roster = primary.roster_of(installation)
     if installation.config().node == roster.keeper:
-        text = primary.make_token(installation, RealEnv().wall_us(), valid_minutes * 60)
+        text = primary.create_token(installation, RealEnv().wall_us(), valid_minutes * 60)
     else:
-        text = asyncio.run(token_of_keeper(installation, roster, valid_minutes * 60))
-    address = keeper_address(roster)
+        text = asyncio.run(request_join_token(installation, roster, valid_minutes * 60))
+    address = primary_address(roster)
     if as_json:
         click.echo(json.dumps({"token": text, "address": address, "minutes": valid_minutes}))
         return
@@ -82,24 +82,24 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     click.echo(f"  ringstack node join {address} --token {text}")
 
 
-def keeper_address(roster: Membership) -> str:
+def primary_address(roster: Membership) -> str:
     """Return the HOST:PORT of the primary node."""
     member = roster.member(roster.keeper)
     assert member is not None
     return member.address.removeprefix("tls:")
 
 
-async def token_of_keeper(installation: Installation, roster: Membership, valid_s: int) -> str:
+async def request_join_token(installation: Installation, roster: Membership, valid_s: int) -> str:
     """Request a join token from the primary node, authenticating as a cluster node."""
     link = Link(
         RealEnv(),
-        f"tls:{keeper_address(roster)}",
+        f"tls:{primary_address(roster)}",
         installation.secrets().cluster_key,
         trust=Trust(installation.identity),
     )
     await link.wait_up(ANSWER_S)
     try:
-        return (await ask(link, wire.TOKEN, wire.encode(valid_s))).decode()
+        return (await call_node(link, wire.TOKEN, wire.encode(valid_s))).decode()
     finally:
         link.close()
 
@@ -215,7 +215,7 @@ def become_member(
     fingerprint, secret = decode_token(token_text)
     make_directory(installation.data)
     installation.data.chmod(0o700)
-    public = certificate_authority.make_key(installation.identity)
+    public = certificate_authority.ensure_node_key(installation.identity)
     assert config.cluster_listen is not None
     application = wire.JoinRequest(
         secret,
@@ -334,7 +334,7 @@ async def repair_now(installation: Installation, roster: Membership) -> list[str
         try:
             if not await link.wait_up(ANSWER_S):
                 return member.name
-            await ask(link, wire.REPAIR)
+            await call_node(link, wire.REPAIR)
         except RingstackError:
             return member.name
         finally:
@@ -409,7 +409,7 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         raise Conflict("NotLost", f"node {name} answers: empty its devices, or stop it first")
     if accept_loss and not lost:
         raise click.UsageError("--accept-loss goes with --lost.")
-    keeper.require_keeper(installation)
+    keeper.require_primary(installation)
     # Raises for an unknown node and for the primary node.
     keeper.roster_of(installation).without(name)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)

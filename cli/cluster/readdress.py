@@ -17,7 +17,7 @@ from core.rpc.link import Link, split_host
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.gossip import ask, take_roster
+from noded.gossip import call_node, take_roster
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch
@@ -79,7 +79,7 @@ def apply_new_address(installation: Installation) -> None:
     with store.locked():
         current = store.current()
         if config.cluster_listen is not None and current is not None:
-            primary.found(installation, config)
+            primary.create_cluster(installation, config)
             addresses = _addresses(installation, config, current)
             store.write_draft(store.draft().readdressed(addresses))
             if any(device.address != addresses[device.id] for device in current.devices):
@@ -131,14 +131,16 @@ def readdress(installation: Installation, address: str) -> None:
             "Keeper",
             f"this is the keeper, and the other nodes know it at {config.cluster_listen}: give the machine that address again",
         )
-    response = asyncio.run(_tell(installation, trust, primary_member.address, f"tls:{address}"))
+    response = asyncio.run(
+        _send_readdress(installation, trust, primary_member.address, f"tls:{address}")
+    )
     store = RingStore(installation.ring)
     take_roster(trust, store, response.roster)
-    store.keep(decode_epoch(response.ring, "the keeper's ring"))
+    store.store(decode_epoch(response.ring, "the keeper's ring"))
     installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
 
 
-async def _tell(
+async def _send_readdress(
     installation: Installation, trust: Trust, primary_address: str, address: str
 ) -> wire.Readdressed:
     link = Link(RealEnv(), primary_address, installation.secrets().cluster_key, trust=trust)
@@ -147,7 +149,7 @@ async def _tell(
             raise Unavailable(
                 "NoKeeper", f"the keeper at {primary_address} does not answer: try again"
             )
-        reply = await ask(link, wire.READDRESS, wire.encode(address))
+        reply = await call_node(link, wire.READDRESS, wire.encode(address))
         return wire.decode(reply, wire.Readdressed)
     finally:
         link.close()

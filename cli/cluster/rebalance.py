@@ -33,7 +33,7 @@ LOOK_EVERY_S = 1.0
 QUIET_LINE_EVERY_S = 10.0
 
 
-def ask_cluster(
+def query_cluster(
     installation: Installation, query: Callable[[Cluster], Coroutine[Any, Any, T]]
 ) -> T | None:
     """Run a query against the running cluster, or return None if it is not running."""
@@ -53,7 +53,7 @@ def ask_cluster(
 
 def voices(installation: Installation) -> QuorumStatus:
     """Return the cluster's quorum status, which is empty if the cloud is not running."""
-    return ask_cluster(installation, voices_of) or QuorumStatus(set(), set(), set())
+    return query_cluster(installation, voices_of) or QuorumStatus(set(), set(), set())
 
 
 def follow(data: Path, goal: Goal) -> bool:
@@ -82,7 +82,7 @@ def follow(data: Path, goal: Goal) -> bool:
             watch = RebalanceMonitor(store, cluster)
             last_printed = 0.0
             while True:
-                stand = await watch.stand()
+                stand = await watch.progress()
                 if stand is None:
                     return
                 if installation.supervisor_pid() is None:

@@ -36,7 +36,7 @@ def check_rename(installation: Installation, new_config: Config) -> None:
         )
     if roster is not None and new_config.node in roster.removed:
         raise Conflict("NodeRemoved", f"node {new_config.node} was removed: choose another name")
-    newer_record = device_cluster_record.known_later(installation)
+    newer_record = device_cluster_record.device_in_newer_ring(installation)
     if newer_record is not None and (newer_record.node, newer_record.zone) != (
         new_config.node,
         new_config.zone,

@@ -221,7 +221,7 @@ def _live(data: Path) -> ClusterState | None:
         return None
     from cli.cluster import rebalance
 
-    return rebalance.ask_cluster(installation, look)
+    return rebalance.query_cluster(installation, look)
 
 
 def _follow(data: Path) -> None:
@@ -321,7 +321,7 @@ def status(data: Path, *, as_json: bool) -> None:
         else []
     )
     staged = staged_changes(draft, newest.epoch)
-    report = health(rebalance.ask_cluster(Installation(data), sample_twice))
+    report = health(rebalance.query_cluster(Installation(data), sample_twice))
     goal, throttle = store.goal(), store.throttle()
     if as_json:
         _print_json(
@@ -355,7 +355,7 @@ def show(data: Path, *, as_json: bool, staged: bool) -> None:
     store = _store(data)
     draft, current = staged_ring(store), store.current()
     source = draft if staged or current is None else current
-    partition_counts = ring_facts.partitions_held(None if source is draft else current)
+    partition_counts = ring_facts.partition_counts(None if source is draft else current)
     if as_json:
         _print_json(ring_facts.describe(source, partition_counts))
     else:

@@ -111,9 +111,9 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
     _print(f"{subject}: partition {location.partition} of {epoch.part_count}, epoch {epoch.number}")
     table = _table("role", "device", "region", "zone", "node", "path")
     for replica, device in enumerate(location.primaries):
-        table.add_row(f"primary {replica}", *_place(device))
+        table.add_row(f"primary {replica}", *_device_cells(device))
     for turn, device in enumerate(location.handoffs):
-        table.add_row(f"hand-off {turn}", *_place(device))
+        table.add_row(f"hand-off {turn}", *_device_cells(device))
     _print(table)
 
 
@@ -152,7 +152,7 @@ def _kind(policy: Policy) -> str:
     return f"erasure {policy.data}+{policy.parity}"
 
 
-def _place(device: Device) -> tuple[str, ...]:
+def _device_cells(device: Device) -> tuple[str, ...]:
     name = f"{device.id} ({device.name})"
     return name, str(device.region), str(device.zone), device.node, device.path
 

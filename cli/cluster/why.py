@@ -21,7 +21,7 @@ import click
 from apid.operate.slow_requests import traced
 from apid.operate.why_object import explain
 from cli.api_client import OpenStack, answered
-from cli.cluster.rebalance import ask_cluster
+from cli.cluster.rebalance import query_cluster
 from cli.options import data_option, json_option
 from core.errors import Conflict, NotFound
 from core.installation import Installation
@@ -47,7 +47,7 @@ def of_object(data: Path, *, as_json: bool, account: str | None, container: str,
     installation = Installation(data)
     where = ObjectName(account or installation.secrets().account, container, name)
     paused = RingStore(installation.ring).throttle().paused
-    report = ask_cluster(installation, lambda cluster: explain(cluster, where, paused=paused))
+    report = query_cluster(installation, lambda cluster: explain(cluster, where, paused=paused))
     if report is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if as_json:

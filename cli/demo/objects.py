@@ -36,8 +36,8 @@ from cli.cloud.up import (
     check_ports_free,
     check_unchanged,
     command_line_for,
+    explicit_options,
     move,
-    named_options,
     panel,
     start,
     stay,
@@ -109,7 +109,7 @@ def ensure_running(
     """Start the cloud if it is down, and return the supervisor if started here."""
     wait_until_settled(installation)
     if installation.supervisor_pid() is not None:
-        check_unchanged(installation, named_options(), {})
+        check_unchanged(installation, explicit_options(), {})
         click.echo(panel(installation, "already running"))
         return None
     began = time.monotonic()
@@ -124,7 +124,9 @@ def ensure_running(
             proxy_count=default_proxy_count(),
         )
     else:
-        move(installation, {name: port for name, port in named_options().items() if name in PLACE})
+        move(
+            installation, {name: port for name, port in explicit_options().items() if name in PLACE}
+        )
     config = installation.config()
     check_ports_free(config.listen, config.object_port, config.api_port)
     supervisor = start(installation, detach=detach)
@@ -222,7 +224,7 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         values["AWS_DEFAULT_REGION"],
     )
     async with s3:
-        (await persist(lambda: s3.make_container(BUCKET), tally)).expect()
+        (await persist(lambda: s3.create_container(BUCKET), tally)).expect()
         await store_all(s3, items, installation, tally)
     async with SwiftClient.of(values) as swift:
         different = await compare_all(swift, items, tally)
@@ -257,12 +259,12 @@ async def store_all(
 
     def progress(done: float) -> None:
         if done >= half and not tally.killed:
-            tally.killed = kill_one(installation)
+            tally.killed = kill_storage_node(installation)
 
     await run_all("stored  ", items, put, progress, tally)
 
 
-def kill_one(installation: Installation) -> str:
+def kill_storage_node(installation: Installation) -> str:
     """Send SIGKILL to one storage daemon and return its name."""
     row = next(row for row in processes(installation) if row["name"].startswith("objectd"))
     os.kill(row["pid"], signal.SIGKILL)

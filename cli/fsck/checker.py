@@ -17,7 +17,7 @@ import msgspec
 
 from cli.fsck.findings import Finding, Report
 from cli.fsck.pieces import Lack, Pieces, lack_of
-from cli.fsck.ranges import ReplicaListing, doubtful, held_of, lagging, miscounted
+from cli.fsck.ranges import ReplicaListing, doubtful, lagging, miscounted, summarize_listing
 from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
@@ -27,7 +27,7 @@ from objectd.index import rows
 from store import names
 from store.cluster import Cluster, Target
 from store.record import Extent
-from store.repair.peers import answer, ask
+from store.repair.peers import answer, call_for_body
 
 PAGE = 2_000
 TRIES = 4
@@ -100,7 +100,7 @@ class Checker:
             name = self._names[target.device]
             try:
                 frame = await answer(target.link, wire.GENERATION, target.device, b"")
-                body = await ask(target.link, wire.STATUS, target.device, b"")
+                body = await call_for_body(target.link, wire.STATUS, target.device, b"")
             except Unavailable:
                 self.report.find("away", f"{name} does not answer")
                 continue
@@ -138,7 +138,9 @@ class Checker:
         after = b""
         while True:
             head = wire.encode(wire.RangesCall(after, PAGE))
-            page = wire.decode_ranges(await ask(target.link, wire.RANGES, target.device, head))
+            page = wire.decode_ranges(
+                await call_for_body(target.link, wire.RANGES, target.device, head)
+            )
             for row in page:
                 self._ranges[row.range_id].add(target.device)
             if len(page) < PAGE:
@@ -173,7 +175,7 @@ class Checker:
         replicas: dict[int, ReplicaListing] = {}
         findings: list[Finding] = []
         answers = await asyncio.gather(
-            *(self._held(target, range_id) for target in targets), return_exceptions=True
+            *(self._list_replica(target, range_id) for target in targets), return_exceptions=True
         )
         for position, listing in enumerate(answers):
             name = self._names[targets[position].device]
@@ -248,7 +250,7 @@ class Checker:
                 findings.append(Finding("stray", text))
         return findings
 
-    async def _held(self, target: Target, range_id: bytes) -> ReplicaListing:
+    async def _list_replica(self, target: Target, range_id: bytes) -> ReplicaListing:
         """Return a replica's listing with matching statistics, or raise Unavailable."""
         if target.device not in self._targets:
             raise Unavailable("Away", "it does not answer")
@@ -258,11 +260,13 @@ class Checker:
             after = await self._stats(target, range_id)
             if before == after:
                 break
-        return held_of(listed, before)
+        return summarize_listing(listed, before)
 
     async def _stats(self, target: Target, range_id: bytes) -> wire.RangeStats:
         head = wire.encode(wire.StatsCall([range_id], [wire.ANY_CONFIG]))
-        return wire.decode_stats(await ask(target.link, wire.STATS, target.device, head))[0]
+        return wire.decode_stats(await call_for_body(target.link, wire.STATS, target.device, head))[
+            0
+        ]
 
     async def _rows(self, target: Target, range_id: bytes) -> AsyncIterator[wire.Row[object]]:
         marker = b""
@@ -279,7 +283,7 @@ class Checker:
                 reverse=False,
                 dead=True,
             )
-            body = await ask(target.link, wire.LIST, target.device, wire.encode(call))
+            body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))
             page: wire.Page[object] = wire.page_decoder(object).decode(body)
             for row in page.rows:
                 yield row
@@ -311,7 +315,7 @@ class Checker:
         after = b""
         while True:
             head = wire.encode(wire.PartitionsCall(after, PAGE))
-            body = await ask(target.link, wire.PARTITIONS, target.device, head)
+            body = await call_for_body(target.link, wire.PARTITIONS, target.device, head)
             page = wire.decode_pieces(body)
             for row in page:
                 tallies[row.key] = (row.pieces, row.size_bytes, row.digest)
@@ -327,7 +331,9 @@ class Checker:
         after = b""
         while True:
             head = wire.encode(wire.BlobsCall(after, PAGE))
-            page = wire.decode_blobs(await ask(target.link, wire.BLOBS, target.device, head))
+            page = wire.decode_blobs(
+                await call_for_body(target.link, wire.BLOBS, target.device, head)
+            )
             for row in page:
                 partition = self._placement.epoch.partition(row.blob)
                 key = wire.piece_partition(row.policy, partition, row.fragment)
@@ -354,13 +360,13 @@ class Checker:
                 await asyncio.sleep(self._again_s)
             doubted, self._doubted = self._doubted, []
             for row in doubted:
-                await self._look_again(row, last=attempt == TRIES - 1)
+                await self._recheck_record(row, last=attempt == TRIES - 1)
 
     async def _records_of(self, target: Target) -> None:
         after = b""
         while True:
             head = wire.encode(wire.NamingCall(0, False, after))
-            body = await ask(target.link, wire.NAMING, target.device, head)
+            body = await call_for_body(target.link, wire.NAMING, target.device, head)
             page = wire.decode_naming(body)
             for row in page.rows:
                 speaker = self._speakers.get(row.range_id, -1)
@@ -403,7 +409,7 @@ class Checker:
         }
         return lack_of(extent, pieces, policy, homes)
 
-    async def _look_again(self, row: wire.NamingRow, *, last: bool) -> None:
+    async def _recheck_record(self, row: wire.NamingRow, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
         now = await self._newest(row)
         if now is None:
@@ -444,7 +450,7 @@ class Checker:
         blob_pieces = Pieces([])
         head = wire.encode(wire.HaveCall([(extent.blob, number) for number in numbers]))
         for target in self._targets.values():
-            body = await ask(target.link, wire.HAVE, target.device, head)
+            body = await call_for_body(target.link, wire.HAVE, target.device, head)
             for number, is_present in zip(numbers, wire.decode_have(body), strict=True):
                 if is_present:
                     blob_pieces.places.append((target.device, number))

@@ -96,7 +96,7 @@ class Offline:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
         self._stack.enter_context(locked(path))
         scratch = self.scratch / f"d{ring_device.id}"
-        device, _ = _with_own_index(path, scratch, identity, self._report)
+        device, _ = _open_on_index_copy(path, scratch, identity, self._report)
         if device is None:
             text = f"{ring_device.name}: the index is not trusted; it is built from the log at the next start"
             self._report.notes.append(text)
@@ -145,7 +145,7 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
         shutil.rmtree(path / NEW, ignore_errors=True)
         disk = ReadOnlyDisk(path, REBUILT_FREE_BYTES)
         new = Device(RealEnv(), disk, LmdbIndex(path / NEW), identity)
-        old, has_lost = _with_own_index(path, Path(scratch) / "old", identity, report)
+        old, has_lost = _open_on_index_copy(path, Path(scratch) / "old", identity, report)
         if old is not None:
             old.write_accounts()
             new.write_accounts()
@@ -167,7 +167,7 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
     return read
 
 
-def _with_own_index(
+def _open_on_index_copy(
     path: Path, scratch: Path, identity: DeviceIdentity, report: Report
 ) -> tuple[Device | None, bool]:
     """Open a device on a copy of its index.

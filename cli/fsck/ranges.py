@@ -23,7 +23,7 @@ class ReplicaListing(NamedTuple):
     stats: wire.RangeStats
 
 
-def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
+def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
     """Compute the ballots, live count and digest of a replica's listed rows."""
     digest = rows.fold(
         bytes(16),

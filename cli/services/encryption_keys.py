@@ -13,9 +13,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import click
 
-from cli.cluster.rebalance import ask_cluster
+from cli.cluster.rebalance import query_cluster
 from cli.options import data_option, json_option
-from cli.services.token_keys import require_keeper_of_keys
+from cli.services.token_keys import require_primary_for_keys
 from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
@@ -47,7 +47,7 @@ def key() -> None:
 @click.argument("name")
 def create(data: Path, name: str) -> None:
     """Make a key that requests and buckets can name: aws:kms with this key id."""
-    _ask(data, lambda keys: keys.create(name))
+    _with_stored_keys(data, lambda keys: keys.create(name))
     click.echo(f"key {name} can be used now")
 
 
@@ -57,11 +57,11 @@ def create(data: Path, name: str) -> None:
 def rotate(data: Path, name: str) -> None:
     """Make a new version, which seals from now on; old objects stay readable. Without a name: the cloud's own key."""
     if name != DEFAULT:
-        rotated_key = _ask(data, lambda keys: keys.rotate(name))
+        rotated_key = _with_stored_keys(data, lambda keys: keys.rotate(name))
         click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
         return
     installation = Installation(data)
-    require_keeper_of_keys(installation)
+    require_primary_for_keys(installation)
     # Raises if the cloud has never started and so has no key.
     FileMasters(installation.object_keys).current()
     number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
@@ -73,7 +73,7 @@ def rotate(data: Path, name: str) -> None:
 @click.argument("name")
 def disable(data: Path, name: str) -> None:
     """Let nobody use a key: objects under it can be neither written nor read, within seconds."""
-    _ask(data, lambda keys: keys.enable(name, enabled=False))
+    _with_stored_keys(data, lambda keys: keys.enable(name, enabled=False))
     click.echo(f"key {name} is disabled")
 
 
@@ -82,7 +82,7 @@ def disable(data: Path, name: str) -> None:
 @click.argument("name")
 def enable(data: Path, name: str) -> None:
     """Let a disabled key be used again."""
-    _ask(data, lambda keys: keys.enable(name, enabled=True))
+    _with_stored_keys(data, lambda keys: keys.enable(name, enabled=True))
     click.echo(f"key {name} is enabled")
 
 
@@ -91,7 +91,7 @@ def enable(data: Path, name: str) -> None:
 @json_option
 def show(data: Path, *, as_json: bool) -> None:
     """Which keys there are."""
-    rows = [*_own(Installation(data)), *_ask(data, _named)]
+    rows = [*_default_key_rows(Installation(data)), *_with_stored_keys(data, _named_key_rows)]
     if as_json:
         click.echo(json.dumps([row._asdict() for row in rows], indent=2))
         return
@@ -100,7 +100,7 @@ def show(data: Path, *, as_json: bool) -> None:
         click.echo(f"{row.name:<32} {row.versions:>4} versions  {state:<8}  {row.made}")
 
 
-def _own(installation: Installation) -> list[Row]:
+def _default_key_rows(installation: Installation) -> list[Row]:
     """Return the row for the cloud's default key, not counting the staged version."""
     files = keyring.numbered(installation.object_keys)
     if len(files) < 2:
@@ -109,7 +109,7 @@ def _own(installation: Installation) -> list[Row]:
     return [Row(DEFAULT, len(files) - 1, enabled=True, made=_time(made_s))]
 
 
-async def _named(keys: StoredKeys) -> list[Row]:
+async def _named_key_rows(keys: StoredKeys) -> list[Row]:
     return [_row(name, await keys.get(name)) for name in await keys.names()]
 
 
@@ -123,7 +123,7 @@ def _time(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
-def _ask(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
+def _with_stored_keys(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
     """Run `work` on the named keys, or raise Conflict if the cloud is not running."""
     installation = Installation(data)
 
@@ -131,7 +131,7 @@ def _ask(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
         masters = FileMasters(installation.object_keys)
         return [await work(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
 
-    results = ask_cluster(installation, on_cluster)
+    results = query_cluster(installation, on_cluster)
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     return results[0]

@@ -32,7 +32,7 @@ from cli.options import credentials_option, json_option
 from core.api.client import Client, Reply
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.installation import Installation, host_of, near_url
-from imaged.formats.detect import CONVERTED, detect, refusal
+from imaged.formats.detect import CONVERTED, detect, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.simplestreams import Disk, disks, document, product_files, root_of
 
@@ -214,7 +214,7 @@ def format_of(path: Path) -> str:
     """Return a file's `disk_format`, or raise Refused if the file is unsafe to import."""
     finding = inspected(path)
     name = "raw" if finding.format in RAW else finding.format
-    reason = refusal(name, "bare", finding)
+    reason = rejection_reason(name, "bare", finding)
     if reason is not None:
         raise Refused("Hostile", f"{path.name} is refused: {reason}")
     return name

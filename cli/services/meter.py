@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from cli.cluster.rebalance import ask_cluster
+from cli.cluster.rebalance import query_cluster
 from cli.options import data_option
 from computed.agent.outbox import METERS, last_taken
 from computed.agent.paths import DIRECTORY
@@ -15,7 +15,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv
 from meterd.collection.chain import Chain, Finding
-from meterd.collection.settings import FILE, load, shown
+from meterd.collection.settings import FILE, dump_settings, load
 from meterd.metrics.times import instant_ns, instant_text
 from meterd.store.batches import RingBatches
 from store.cluster import Cluster
@@ -36,7 +36,7 @@ def config(data: Path) -> None:
     path = Installation(data).policy / FILE
     settings = load(path)
     click.echo(f"# {path}" if path.exists() else f"# the defaults: there is no {path}")
-    click.echo(shown(settings), nl=False)
+    click.echo(dump_settings(settings), nl=False)
 
 
 @meter.command()
@@ -54,7 +54,7 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
         raise Refused("BadTime", f"{since!r} is no time: 2026-12-01 is one") from None
     # Read this first, so that batches sent during the check are not reported as missing.
     last_taken_at = last_taken(installation.data / DIRECTORY / METERS)
-    results = ask_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
+    results = query_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if not results and node is not None:
@@ -67,7 +67,7 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
         ended = chain.end(last_taken_at) if host == local_node and last_taken_at is not None else ()
         findings = [*chain_findings, *ended]
         is_good = is_good and not findings
-        _tell(host, chain, findings)
+        _print_host_result(host, chain, findings)
     sys.exit(not is_good)
 
 
@@ -86,7 +86,7 @@ async def _verified(
     return results
 
 
-def _tell(host: str, chain: Chain, findings: list[Finding]) -> None:
+def _print_host_result(host: str, chain: Chain, findings: list[Finding]) -> None:
     until = "" if chain.last is None else f" until {instant_text(chain.last.taken_us)}"
     state = f"{len(findings)} faults" if findings else "whole"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")

@@ -34,21 +34,21 @@ def rotate(data: Path, *, keep: int) -> None:
     Running services notice within seconds, on all nodes. Tokens sealed by a key that is still kept go on counting.
     """
     installation = Installation(data)
-    require_keeper_of_keys(installation)
+    require_primary_for_keys(installation)
     primary = keyring.rotate(installation.keys, RealEnv(), keep)
     click.echo(f"key {primary} seals tokens now; {len(rows(installation))} keys are kept")
 
 
-def require_keeper_of_keys(installation: Installation) -> None:
+def require_primary_for_keys(installation: Installation) -> None:
     """Raise Refused unless this is the primary node or a standalone cloud.
 
     Keys are rotated on that node and reach the other nodes automatically.
     """
     if installation.config().cluster_listen is not None:
         # Imported here because it is slow to load and rarely needed.
-        from noded.primary import require_keeper
+        from noded.primary import require_primary
 
-        require_keeper(installation)
+        require_primary(installation)
 
 
 @keys.command("list")

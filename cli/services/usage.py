@@ -46,7 +46,7 @@ def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, f
         raise click.UsageError("--csv and --focus are two forms of the same: choose one")
     installation = Installation(data)
     start, end = month_of(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
-    report = asyncio.run(_ask(installation, start, end, project))
+    report = asyncio.run(_fetch_usage(installation, start, end, project))
     items, currency = report["usage"], report["currency"] or ""
     if focus:
         period = start.isoformat(), end.isoformat()
@@ -73,7 +73,7 @@ def month_of(written: str) -> tuple[dt.datetime, dt.datetime]:
         raise Refused("BadMonth", f"{written!r} is no month: 2026-12 is one") from None
 
 
-async def _ask(
+async def _fetch_usage(
     installation: Installation, start: dt.datetime, end: dt.datetime, project: str | None
 ) -> dict[str, Any]:
     """Fetch all pages of the usage report and merge them."""

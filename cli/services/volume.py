@@ -134,7 +134,7 @@ def attach(
     if not alive(installation, attachment):
         clear(installation, attachment)
         try:
-            make_device(installation, attachment, read_only=read_only or bool(snapshot or at))
+            create_device(installation, attachment, read_only=read_only or bool(snapshot or at))
         except RingstackError:
             # Otherwise the volume would stay `in-use` without a client.
             if attachment.attachment_id not in earlier:
@@ -520,7 +520,7 @@ def check_tools() -> None:
         raise Refused("NoTools", f"a block device needs: apt-get install {' '.join(missing)}")
 
 
-def make_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
+def create_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
     """Create a block device for an export and record it in the attachment.
 
     Raises:

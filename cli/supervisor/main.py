@@ -31,7 +31,7 @@ from cli.listener import listener_at
 from cli.ownership import hand_over
 from cli.supervisor import hang_detection
 from cli.supervisor.backoff import after_exit
-from core.auth.identity_address import identity_place
+from core.auth.identity_address import locate_identity_service
 from core.errors import Conflict
 from core.installation import Installation
 from core.observability import log as logs
@@ -181,11 +181,11 @@ class Daemon:
         """Create the heartbeat pipe and return the write end for the new process."""
         self._stop_listening()
         self._alive_fd, alive = os.pipe()
-        asyncio.get_running_loop().add_reader(self._alive_fd, self._hear)
+        asyncio.get_running_loop().add_reader(self._alive_fd, self._on_heartbeat)
         self._has_spoken, self._silent_s = True, 0.0
         return alive
 
-    def _hear(self) -> None:
+    def _on_heartbeat(self) -> None:
         self._has_spoken = True
         # End of file means that the process has exited.
         if not os.read(self._alive_fd, 4096):
@@ -322,10 +322,10 @@ class Supervisor:
         """Start all daemons, keep them running until stopped, and return the exit status."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            loop.add_signal_handler(number, self._told_to_stop)
+            loop.add_signal_handler(number, self._on_stop_signal)
         listeners = self._listen()
-        self._spawn(self._keep_room())
-        self._spawn(self._see_who_hangs())
+        self._spawn(self._maintain_ballast())
+        self._spawn(self._monitor_hangs())
         started = await self._start_until_stopped()
         self._write_state()
         for daemon in self.daemons:
@@ -353,7 +353,7 @@ class Supervisor:
         self._installation.stopping_file.unlink(missing_ok=True)
         return 0 if started else 1
 
-    def _told_to_stop(self) -> None:
+    def _on_stop_signal(self) -> None:
         """Begin shutdown, and create the marker file that makes a concurrent `up` wait."""
         with contextlib.suppress(OSError):
             self._installation.stopping_file.touch()
@@ -463,14 +463,14 @@ class Supervisor:
                 log.exception("%s could not be started", daemon.spec.name)
             self._write_state()
 
-    async def _see_who_hangs(self) -> None:
+    async def _monitor_hangs(self) -> None:
         while True:
             await asyncio.sleep(hang_detection.LOOK_S)
             changed = [daemon.look(hang_detection.LOOK_S) for daemon in self.daemons]
             if any(changed):
                 self._write_state()
 
-    async def _keep_room(self) -> None:
+    async def _maintain_ballast(self) -> None:
         """Reserve space for databases, state files and logs, in case the disk fills up."""
         ballast = Ballast(self._installation.data)
         while True:
@@ -517,7 +517,7 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         )
         for number in range(config.proxy_count)
     ]
-    if identity_place(installation, config).here:
+    if locate_identity_service(installation, config).here:
         arguments = ("apid.main", "--data", data)
         specs.append(DaemonSpec("apid", 1, arguments, listens="api", thrifty=True, outlasts=1))
         arguments = ("meterd.main", "--data", data)

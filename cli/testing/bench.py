@@ -206,12 +206,12 @@ def s3_peer(url: str, pids: tuple[int, ...]) -> Peer:
 @contextmanager
 def cloud(data: Path | None, root: Path) -> Iterator[Installation]:
     """Yield the running cloud in `data`, or start a temporary one under `root`."""
-    from bench.target import own_cloud
+    from bench.target import temporary_cloud
 
     if data is not None:
         yield Installation(data)
         return
-    with own_cloud(root / "cloud") as installation:
+    with temporary_cloud(root / "cloud") as installation:
         yield installation
 
 

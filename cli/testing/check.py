@@ -101,7 +101,7 @@ def linear(
         if nodes:
             outcome = on_nodes(Path(directory), nodes, contest)
         else:
-            outcome = on_one_machine(Path(directory), contest)
+            outcome = run_on_single_node(Path(directory), contest)
     sys.exit(report(*outcome, as_json=as_json))
 
 
@@ -121,7 +121,7 @@ RULE_DAY_S = 2  # Length of a lifecycle day for the versioned bucket's rule.
 Outcome = tuple[History, History, list[str], dict[str, int]]
 
 
-def on_one_machine(directory: Path, contest: Contest) -> Outcome:
+def run_on_single_node(directory: Path, contest: Contest) -> Outcome:
     """Run the test against a single-node cloud like one that `ringstack up` creates."""
     installation = Installation(directory / "data")
     install(
@@ -325,9 +325,9 @@ async def contend(
     Returns:
         The object history, the version history, the violations and the counts of injected faults.
     """
-    await make_container(endpoints[0])
+    await create_test_container(endpoints[0])
     history, version_history = History(), History()
-    await live_versions.make_bucket(endpoints[0], version_history)
+    await live_versions.create_bucket(endpoints[0], version_history)
 
     def pids() -> dict[str, int]:
         return {
@@ -353,7 +353,7 @@ async def contend(
     ]
     ids: dict[tuple[str, str], str] = {}
     keepers = [
-        live_versions.LiveKeeper(
+        live_versions.LiveVersionClient(
             version_history, endpoints[number % len(endpoints)], number, ids, seed=contest.seed
         )
         for number in range(max(2, contest.clients // KEEPERS_EVERY))
@@ -367,18 +367,18 @@ async def contend(
     await asyncio.gather(nemesis_task, return_exceptions=True)
     wrong = [text for worker in workers for text in worker.wrong]
     wrong += [text for version_client in keepers for text in version_client.wrong]
-    wrong += await live_versions.look_at_the_end(endpoints[0], version_history)
+    wrong += await live_versions.verify_final_state(endpoints[0], version_history)
     return history, version_history, wrong, faults.done
 
 
-async def make_container(endpoints: Endpoints) -> None:
+async def create_test_container(endpoints: Endpoints) -> None:
     """Create the container that the test uses."""
     from bench.client import S3Client
 
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region
     ) as client:
-        (await client.make_container(CONTAINER)).expect()
+        (await client.create_container(CONTAINER)).expect()
 
 
 def report(

@@ -207,7 +207,7 @@ def second_api_dir(first: Installation, data: Path) -> Installation:
 
 async def endure(clouds: list[Installation], options: Options, *, logged: bool) -> Verdict:
     """Set up the cloud, run the workload under faults and check the final state."""
-    from sim.chaos.control_plane import KEPT, EventLog, LivePlace, LiveStage
+    from sim.chaos.control_plane import KEPT, EventLog, LiveCloudUnderTest, LiveStage
 
     def say(line: str) -> None:
         if logged:
@@ -218,7 +218,7 @@ async def endure(clouds: list[Installation], options: Options, *, logged: bool) 
     doors = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
     url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
     database = Database(url)
-    stage = LiveStage(LivePlace(first, doors, event_log), database, options.seed)
+    stage = LiveStage(LiveCloudUnderTest(first, doors, event_log), database, options.seed)
     try:
         await stage.furnish()
         faults = await trouble(clouds, stage, options)

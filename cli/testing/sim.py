@@ -59,11 +59,11 @@ def sim(
         status = run(numbers, story, broken, calm=calm, nodes=nodes, log=log, as_json=as_json)
         sys.exit(status)
     if seed is not None:
-        sys.exit(one(seed, broken, as_json=as_json))
+        sys.exit(run_single_seed(seed, broken, as_json=as_json))
     sys.exit(many(first, seeds or 100, broken, as_json=as_json))
 
 
-def one(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
+def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
     """Run one seed, print its log and return the exit status."""
     outcome = quietly(seed, broken)
     if as_json:

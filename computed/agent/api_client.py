@@ -87,7 +87,7 @@ class LinkedApi:
         except msgspec.MsgspecError as error:
             raise Unavailable("Compute", f"that cannot be read: {error}") from None
 
-    async def keep_firmware(self, server_id: str, variables: bytes) -> None:
+    async def save_firmware(self, server_id: str, variables: bytes) -> None:
         """Store the UEFI variables of a server through the API.
 
         Raises:

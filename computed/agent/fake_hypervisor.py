@@ -231,10 +231,10 @@ class FakeHypervisor:
         left = tuple(disk for disk in machine.domain.disks if disk.attachment_id != attachment_id)
         machine.define(replace(machine.domain, disks=left))
         if attachment_id in machine.disks:
-            self._let_go(machine)
+            self._check_can_unplug(machine)
             del machine.disks[attachment_id]
 
-    def _let_go(self, machine: Machine) -> None:
+    def _check_can_unplug(self, machine: Machine) -> None:
         """Raise Unavailable if the guest is paused, because it cannot release a device."""
         if machine.power == PAUSED:
             raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
@@ -256,7 +256,7 @@ class FakeHypervisor:
         )
         machine.define(replace(machine.domain, interfaces=left))
         if port_id in machine.interfaces:
-            self._let_go(machine)
+            self._check_can_unplug(machine)
             del machine.interfaces[port_id]
 
     async def console_log(self, server_id: str) -> bytes:

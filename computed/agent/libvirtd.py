@@ -7,7 +7,7 @@ Guests outlive libvirtd, and libvirtd outlives the compute agent. Each reconnect
 Only the owner can open its Unix socket.
 
 A virtlogd receives all output that a guest can make QEMU write: the serial console and QEMU's own
-messages. It keeps the last few MiB of each log, even while the agent is down. `keep` restarts
+messages. It keeps the last few MiB of each log, even while the agent is down. `store` restarts
 either daemon if it dies.
 """
 
@@ -201,7 +201,7 @@ class Libvirtd:
         reason = output_lines[-1] if output_lines else f"see {self._directory}/libvirtd.log"
         raise Unavailable("NoLibvirt", f"{program} does not start: {reason}")
 
-    async def keep(self, host_uuid: str) -> None:
+    async def store(self, host_uuid: str) -> None:
         """Restart dead daemons and limit the size of libvirtd's logs, until cancelled."""
         while True:
             await asyncio.sleep(KEEP_S)

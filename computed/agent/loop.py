@@ -80,15 +80,15 @@ class Orders:
         """Record an order as completed. Call this before reporting it."""
         if order > self.done.get(server_id, 0):
             self.done[server_id] = order
-            self.keep()
+            self.store()
 
-    def forget_others(self, server_ids: set[str]) -> None:
+    def retain_only(self, server_ids: set[str]) -> None:
         """Delete the records of all servers except `server_ids`."""
         for server_id in self.done.keys() - server_ids:
             del self.done[server_id]
-        self.keep()
+        self.store()
 
-    def keep(self) -> None:
+    def store(self) -> None:
         """Write the records to the file if they have changed."""
         if self.done == self._kept:
             return
@@ -173,10 +173,10 @@ class Agent:
         Steps that have already started run to completion.
         """
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._hear_for_ever())
-            group.create_task(self._act_for_ever())
+            group.create_task(self._poll_desired_state_forever())
+            group.create_task(self._reconcile_forever())
 
-    async def _hear_for_ever(self) -> None:
+    async def _poll_desired_state_forever(self) -> None:
         while True:
             try:
                 desired = await self._api.wanted(self._wanted.version, POLL_S)
@@ -190,10 +190,10 @@ class Agent:
                     server.server_id for server in desired.servers if server.power == STOPPED
                 }
                 desired_ids = {server.server_id for server in desired.servers}
-                self._orders.forget_others(desired_ids | self._observed.keys())
+                self._orders.retain_only(desired_ids | self._observed.keys())
                 self._woken.set()
 
-    async def _act_for_ever(self) -> None:
+    async def _reconcile_forever(self) -> None:
         while True:
             self._woken.clear()
             try:
@@ -214,10 +214,10 @@ class Agent:
         """Run one reconcile pass: observe, start the needed steps and report changes."""
         version, busy = self._wanted.version, set(self._running)
         self._observed = await self._hypervisor.observe()
-        self._orders.keep()
+        self._orders.store()
         if self._known:  # Take no action before the first desired state has arrived.
             self._begin(reconcile.steps(self._wanted, self._observed, self._orders.done))
-        await self._tell(version, busy | self._running.keys())
+        await self._send_report(version, busy | self._running.keys())
 
     def _begin(self, pending_steps: list[reconcile.Step]) -> None:
         now_s = asyncio.get_running_loop().time()
@@ -305,7 +305,7 @@ class Agent:
                 await hypervisor.define(step.domain)
             case reconcile.DESTROY:
                 if self._memory is not None:
-                    await self._memory.keep(server_id)
+                    await self._memory.store(server_id)
                 await hypervisor.destroy(server_id)
             case reconcile.ATTACH_DISK if step.disk is not None:
                 await hypervisor.attach_disk(server_id, step.disk)
@@ -320,13 +320,13 @@ class Agent:
             case reconcile.RESUME if step.domain is not None:
                 await hypervisor.resume(server_id, step.domain.disks)
             case reconcile.SHUTDOWN:
-                await self._ask_to_power_off(server_id, step.stop_s)
+                await self._shut_down(server_id, step.stop_s)
             case reconcile.DONE:
                 return
             case verb:
                 await self._power[verb](server_id)
 
-    async def _ask_to_power_off(self, server_id: str, stop_s: int) -> None:
+    async def _shut_down(self, server_id: str, stop_s: int) -> None:
         """Request a shutdown once, and power the guest off after `stop_s` seconds."""
         loop = asyncio.get_running_loop()
         if server_id not in self._asked:
@@ -339,7 +339,7 @@ class Agent:
         else:
             await asyncio.sleep(min(LOOK_S, 0.2))
 
-    async def _tell(self, version: str, busy: set[str]) -> None:
+    async def _send_report(self, version: str, busy: set[str]) -> None:
         now_s = asyncio.get_running_loop().time()
         server_ids = self._observed.keys() | self._faults.keys()
         report = HostReport(

@@ -21,7 +21,7 @@ from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, Orders
-from computed.agent.meters import measure_for_ever, open_meters
+from computed.agent.meters import measure_forever, open_meters
 from computed.agent.nvram import NvramStore
 from computed.agent.outbox import METERS
 from computed.agent.paths import HostPaths
@@ -92,9 +92,9 @@ async def serve(data: Path) -> None:
     meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
     running = [
         asyncio.create_task(agent.run_for_ever()),
-        asyncio.create_task(memory.keep_for_ever()),
-        asyncio.create_task(measure_for_ever(meters)),
-        asyncio.create_task(libvirtd.keep(host_uuid)),
+        asyncio.create_task(memory.upload_forever()),
+        asyncio.create_task(measure_forever(meters)),
+        asyncio.create_task(libvirtd.store(host_uuid)),
     ]
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(stop_signal, running)

@@ -63,12 +63,12 @@ class LinkedMeterApi:
         self._path = f"/metric/host/{quote(host, safe='')}"
 
     async def settings(self) -> Settings:
-        return await self._ask("GET")
+        return await self._request("GET")
 
     async def deliver(self, batch: bytes) -> Settings:
-        return await self._ask("POST", batch)
+        return await self._request("POST", batch)
 
-    async def _ask(self, method: str, body: Any = None) -> Settings:
+    async def _request(self, method: str, body: Any = None) -> Settings:
         reply = await self._link.call(method, self._path, body)
         message = f"the Metric API answers {reply.status}"
         if reply.status in {400, 413}:
@@ -100,7 +100,7 @@ def open_meters(
     return Meters(env, host, statistics, api, outbox, key)
 
 
-async def measure_for_ever(opened: Callable[[], Meters]) -> None:
+async def measure_forever(opened: Callable[[], Meters]) -> None:
     """Measure the host's guests until cancelled.
 
     All errors are logged and retried, because a metering failure must not stop the agent.
@@ -113,7 +113,7 @@ async def measure_for_ever(opened: Callable[[], Meters]) -> None:
         await asyncio.sleep(RETRY_S_MAX)
 
 
-def next_look_us(host: str, interval_s: int, now_us: int) -> int:
+def next_poll_us(host: str, interval_s: int, now_us: int) -> int:
     """Return the time of a host's next measurement, in microseconds.
 
     Each host uses a fixed offset within the interval, derived from its name.
@@ -149,14 +149,14 @@ class Meters:
     async def run_for_ever(self) -> None:
         """Measure and send until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._look_for_ever())
-            group.create_task(self._send_for_ever())
+            group.create_task(self._measure_forever())
+            group.create_task(self._send_forever())
 
-    async def _look_for_ever(self) -> None:
+    async def _measure_forever(self) -> None:
         while True:
             await self._told.wait()
             now_us = self._env.wall_us()
-            due_us = next_look_us(self._host, self._settings.interval_s, now_us)
+            due_us = next_poll_us(self._host, self._settings.interval_s, now_us)
             await asyncio.sleep((due_us - now_us) / SECOND_US)
             try:
                 if self._settings.meters:
@@ -191,7 +191,7 @@ class Meters:
         outbox.add(sign(batch, self._key))
         self._batched.set()
 
-    async def _send_for_ever(self) -> None:
+    async def _send_forever(self) -> None:
         pause_s = RETRY_S
         while True:
             self._batched.clear()
@@ -216,16 +216,16 @@ class Meters:
         """
         first = self._outbox.first()
         if first is None:
-            self._hear(await self._api.settings())
+            self._apply_settings(await self._api.settings())
         while first is not None:
             number, batch = first
             try:
-                self._hear(await self._api.deliver(batch))
+                self._apply_settings(await self._api.deliver(batch))
             except Refused as error:
                 log.error("batch %d is refused: %s", number, error.message)
             self._outbox.take_out(number)
             first = self._outbox.first()
 
-    def _hear(self, settings: Settings) -> None:
+    def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings
         self._told.set()

@@ -34,7 +34,7 @@ class NvramApi(Protocol):
         """
         ...
 
-    async def keep_firmware(self, server_id: str, variables: bytes) -> None:
+    async def save_firmware(self, server_id: str, variables: bytes) -> None:
         """Store the compressed variables of a server.
 
         Raises:
@@ -68,7 +68,7 @@ class NvramStore:
             except Corrupt as error:  # Most guests can boot without their saved variables.
                 log.warning("server %s begins with new firmware variables: %s", server_id, error)
 
-    async def keep(self, server_id: str) -> None:
+    async def store(self, server_id: str) -> None:
         """Upload a server's variables if they have changed, or raise Unavailable.
 
         This runs periodically and before a guest is destroyed.
@@ -82,13 +82,13 @@ class NvramStore:
         except FileNotFoundError:  # The guest has no variables file.
             return
         try:
-            await self._keeper.keep_firmware(server_id, data)
+            await self._keeper.save_firmware(server_id, data)
         # The server was deleted or has moved to a host with newer variables.
         except NotFound:
             return
         self._kept[server_id] = written
 
-    async def keep_for_ever(self) -> None:
+    async def upload_forever(self) -> None:
         """Upload all changed variable files every `EVERY_S` seconds."""
         while True:
             await asyncio.sleep(EVERY_S)
@@ -97,7 +97,7 @@ class NvramStore:
                 del self._kept[gone]
             for server_id in sorted(names):
                 try:
-                    await self.keep(server_id)
+                    await self.store(server_id)
                 except (RingstackError, OSError) as error:
                     log.info("what server %s remembers is not kept now: %s", server_id, error)
 

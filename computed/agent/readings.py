@@ -97,7 +97,7 @@ def of_server(server_id: str, stats: Statistics, before: Busy | None, at_us: int
     if now_ns is not None:
         values["cpu_util"] = cpu_util(before, Busy(at_us, now_ns), vcpus or 0)
     values |= {"cpu": cpu_ns(stats), "vcpus": vcpus, "power.state": stats.get("state.state")}
-    return Reading(server_id, SERVER, "", _known(values))
+    return Reading(server_id, SERVER, "", _drop_missing(values))
 
 
 def of_parts(server_id: str, stats: Statistics) -> Iterator[Reading]:
@@ -109,11 +109,11 @@ def of_parts(server_id: str, stats: Statistics) -> Iterator[Reading]:
         for at in range(stats.get(f"{group}.count", 0)):
             part = stats.get(f"{group}.{at}.name")
             values = {name: stats.get(f"{group}.{at}.{key}") for name, key in meters.items()}
-            if part and (present := _known(values)):
+            if part and (present := _drop_missing(values)):
                 yield Reading(server_id, kind, str(part), present)
 
 
-def _known(values: Mapping[str, float | None]) -> dict[str, float]:
+def _drop_missing(values: Mapping[str, float | None]) -> dict[str, float]:
     return {name: float(value) for name, value in values.items() if value is not None}
 
 

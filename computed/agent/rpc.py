@@ -55,11 +55,11 @@ class AgentRpc:
         try:
             return await self._answer(request)
         except NotFound as error:
-            return _said(404, error)
+            return _error_response(404, error)
         except Refused as error:
-            return _said(400, error)
+            return _error_response(400, error)
         except RingstackError as error:
-            return _said(503, error)
+            return _error_response(503, error)
 
     async def _answer(self, request: Request) -> Response:
         kind, _, server_id = request.path.removeprefix("/").partition("/")
@@ -133,5 +133,5 @@ def _json(status: int, value: object) -> Response:
     return Response(status, [("Content-Type", "application/json")], msgspec.json.encode(value))
 
 
-def _said(status: int, error: RingstackError) -> Response:
+def _error_response(status: int, error: RingstackError) -> Response:
     return _json(status, {"message": error.message})

@@ -55,7 +55,7 @@ class HostCalls:
                 "PUT",
                 "/host/{host}/firmware/{server_id}",
                 host,
-                self.keep_firmware,
+                self.save_firmware,
                 204,
                 body_bytes_max=FIRMWARE_BYTES_MAX,
             ),
@@ -65,9 +65,9 @@ class HostCalls:
         for depth in range(METADATA_DEEP):
             route_list.append(Route("GET", path, guests, self.metadata))
             path += f"/{{s{depth}}}"
-        password_path = "/metadata/{port_id}/openstack/{version}/password"
-        route_list.append(Route("GET", password_path, guests, self.password))
-        route_list.append(Route("POST", password_path, guests, self.set_password, 200))
+        admin_pass_route = "/metadata/{port_id}/openstack/{version}/password"
+        route_list.append(Route("GET", admin_pass_route, guests, self.password))
+        route_list.append(Route("POST", admin_pass_route, guests, self.set_password, 200))
         return route_list
 
     async def wanted(self, call: ApiRequest) -> ApiResponse:
@@ -107,15 +107,15 @@ class HostCalls:
                 if not await observed_state.is_due(db, self._service, host, report):
                     return
             async with self._database.write() as db:
-                await observed_state.hear(db, self._service, host, report)
+                await observed_state.apply_report(db, self._service, host, report)
 
     async def firmware(self, call: ApiRequest) -> ApiResponse:
         """Return a server's stored UEFI variables to the host that now runs it."""
         async with self._database.read() as db:
-            row = await rows.by_id(db, servers.FIRMWARE, await _own(db, call))
+            row = await rows.by_id(db, servers.FIRMWARE, await _server_id_on_caller_host(db, call))
         return _json(Remembered(row["variables"] if row else b""))
 
-    async def keep_firmware(self, call: ApiRequest) -> None:
+    async def save_firmware(self, call: ApiRequest) -> None:
         """Store a server's UEFI variables, as sent by its current host."""
         _host(call)  # Reject unauthorized callers before parsing the body.
         try:
@@ -123,7 +123,7 @@ class HostCalls:
         except msgspec.MsgspecError as error:
             raise bad_request(f"That cannot be read: {error}") from None
         async with self._database.write() as db:
-            server_id = await _own(db, call)
+            server_id = await _server_id_on_caller_host(db, call)
             await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == server_id)
             await rows.insert(
                 db, servers.FIRMWARE, {"id": server_id, "variables": uefi_state.variables}
@@ -215,7 +215,7 @@ def _host(call: ApiRequest) -> str:
     return host
 
 
-async def _own(db: Connection, call: ApiRequest) -> str:
+async def _server_id_on_caller_host(db: Connection, call: ApiRequest) -> str:
     """Return the server ID in the path after checking that it is on the caller's host.
 
     Raises:

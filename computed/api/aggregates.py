@@ -9,8 +9,8 @@ import sqlalchemy as sa
 from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import aggregate_metadata, edged_name, one, whole
-from computed.api.services_hypervisors import found_or_404
+from computed.api.schemas import aggregate_metadata, edged_name, integer, single_key_body
+from computed.api.services_hypervisors import get_host_or_404
 from computed.db import hosts, quotas, servers
 from computed.fault import not_built
 from computed.service import Service
@@ -28,10 +28,10 @@ from core.sql.rows import Row
 API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
 ZONE = nullable(text(1, 255, pattern=r"[^:]*\S[^:]*"))
-CREATE = one(
+CREATE = single_key_body(
     "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, ["name"], more=False)
 )
-UPDATE = one(
+UPDATE = single_key_body(
     "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, more=False, least=1)
 )
 HOST = ObjectSchema({"host": text(1, 255)}, ["host"], more=False)
@@ -73,7 +73,7 @@ class Aggregates:
             ]
         )
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         body = {
             "id": row["number"],
             "name": row["name"],
@@ -100,12 +100,12 @@ class Aggregates:
         call.allow()
         async with self._database.read() as db:
             aggregate_rows = await hosts.aggregates(db)
-        return {"aggregates": [self._shown(call, row) for row in aggregate_rows]}
+        return {"aggregates": [self._render(call, row) for row in aggregate_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
         async with self._database.read() as db:
-            return {"aggregate": self._shown(call, await self._row(db, call))}
+            return {"aggregate": self._render(call, await self._row(db, call))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
@@ -124,7 +124,7 @@ class Aggregates:
                 raise conflict(f"Aggregate {row['name']} already exists.")
             row["number"] = await hosts.next_number(db, AGGREGATES)
             await rows.insert(db, AGGREGATES, row)
-        body = self._shown(call, row)
+        body = self._render(call, row)
         for name in ("hosts", "metadata"):
             body.pop(name)
         return {"aggregate": body}
@@ -134,7 +134,7 @@ class Aggregates:
     ) -> dict[str, Any]:
         columns["updated_us"] = self._service.now_us()
         await rows.update(db, AGGREGATES, row["id"], columns)
-        return {"aggregate": self._shown(call, {**row, **columns})}
+        return {"aggregate": self._render(call, {**row, **columns})}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change an aggregate's name or availability zone."""
@@ -168,7 +168,7 @@ class Aggregates:
         name = call.body["add_host"]["host"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await found_or_404(db, name)
+            await get_host_or_404(db, name)
             if name in row["hosts"]:
                 raise conflict(f"Aggregate {row['number']} already has host {name}.")
             zone = row["metadata"].get(hosts.ZONE_KEY)
@@ -219,7 +219,7 @@ NEW_GROUP = ObjectSchema(
     {
         "name": edged_name,
         "policy": choice(*POLICIES),
-        "rules": ObjectSchema({"max_server_per_host": whole(1)}, more=False),
+        "rules": ObjectSchema({"max_server_per_host": integer(1)}, more=False),
     },
     ["name", "policy"],
     more=False,
@@ -249,7 +249,7 @@ class ServerGroups:
             ]
         )
 
-    async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, table = call.microversion, servers.TABLE
         same = (table.c.group_id == row["id"], table.c.deleted_us == 0)
         member_rows = await rows.fetch_all(
@@ -282,19 +282,21 @@ class ServerGroups:
         """List the project's server groups, or all groups if an admin sets `all_projects`."""
         authorize_for_project(call)
         where = [GROUPS.c.project_id == call.identity.project_id]
-        if "all_projects" in call.query and call.may(f"{API}os-server-groups:index:all_projects"):
+        if "all_projects" in call.query and call.is_allowed(
+            f"{API}os-server-groups:index:all_projects"
+        ):
             where = []
         statement = sa.select(GROUPS).where(*where).order_by(GROUPS.c.created_us)
-        start = listing.whole(call, "offset") or 0
+        start = listing.integer_param(call, "offset") or 0
         async with self._database.read() as db:
             group_rows = (await rows.fetch_all(db, statement))[
                 start : start + listing.limit_of(call)
             ]
-            return {"server_groups": [await self._shown(db, call, row) for row in group_rows]}
+            return {"server_groups": [await self._render(db, call, row) for row in group_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
-            return {"server_group": await self._shown(db, call, await self._row(db, call))}
+            return {"server_group": await self._render(db, call, await self._row(db, call))}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         authorize_for_project(call)
@@ -321,7 +323,7 @@ class ServerGroups:
             if 0 <= limits["server_groups"] <= used:
                 raise Fault(403, "Quota exceeded, too many server groups.")
             await rows.insert(db, GROUPS, row)
-            return {"server_group": await self._shown(db, call, row)}
+            return {"server_group": await self._render(db, call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a server group without moving its servers."""

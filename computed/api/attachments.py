@@ -12,7 +12,7 @@ from computed import states
 from computed.access import get_authorized_server
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import any_address, as_bool, flag, one, tag, uuid
+from computed.api.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
 from computed.create import request as create_request
 from computed.db import servers
 from computed.db.servers import ActionStart
@@ -30,7 +30,7 @@ from core.sql.rows import Row
 from networkd.port_api import Port
 
 API = "os_compute_api:"
-ATTACH = one(
+ATTACH = single_key_body(
     "volumeAttachment",
     ObjectSchema(
         {
@@ -43,7 +43,7 @@ ATTACH = one(
         more=False,
     ),
 )
-UPDATE = one(
+UPDATE = single_key_body(
     "volumeAttachment",
     ObjectSchema(
         {
@@ -58,7 +58,7 @@ UPDATE = one(
         more=False,
     ),
 )
-PLUG = one(
+PLUG = single_key_body(
     "interfaceAttachment",
     ObjectSchema(
         {
@@ -74,7 +74,7 @@ PLUG = one(
 )
 
 
-def disk_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_volume_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the API representation of a volume attachment."""
     version = call.microversion
     body: dict[str, Any] = {
@@ -129,14 +129,16 @@ class VolumeAttachments:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
             disk_rows = await self._disks(db, row)
-        start = listing.whole(call, "offset") or 0
+        start = listing.integer_param(call, "offset") or 0
         disk_rows = disk_rows[start : start + listing.limit_of(call)]
-        return {"volumeAttachments": [disk_shown(call, disk) for disk in disk_rows]}
+        return {"volumeAttachments": [render_volume_attachment(call, disk) for disk in disk_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            return {"volumeAttachment": disk_shown(call, await self._disk(db, call, row))}
+            return {
+                "volumeAttachment": render_volume_attachment(call, await self._disk(db, call, row))
+            }
 
     async def attach(self, call: ApiRequest) -> ApiResponse:
         """Reserve the volume and start the job that attaches it on the host."""
@@ -150,7 +152,7 @@ class VolumeAttachments:
         async with self._database.write() as db:
             disk = await self._attach(db, call, fields)
         self._service.wake()
-        return ApiResponse({"volumeAttachment": disk_shown(call, disk)})
+        return ApiResponse({"volumeAttachment": render_volume_attachment(call, disk)})
 
     async def _attach(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
         """Create the disk row, the volume attachment and the job atomically."""
@@ -194,7 +196,7 @@ class VolumeAttachments:
                 f"Invalid input received: Invalid volume: Volume {volume_id} status must be available, but it is {volume.status}."
             )
         used_devices = {disk["device"] for disk in disk_rows}
-        if self._service.env.quirk("devices-not-asked"):
+        if self._service.env.mutant_enabled("devices-not-asked"):
             used_devices = {"vda"}
         # Validate the requested device name but ignore it, as other virtio drivers do, because
         # guests name their own disks.
@@ -240,7 +242,7 @@ class VolumeAttachments:
         self._service.wake()
 
 
-def nic_shown(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
+def render_interface(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
     """Return the API representation of an interface attachment."""
     fixed = () if port is None else port.addresses
     body: dict[str, Any] = {
@@ -280,7 +282,7 @@ class Interfaces:
             nics = await servers.nics_of(db, row["id"])
             ports = await devices.ports_of(db, self._service, nics)
         rendered = [
-            nic_shown(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]
+            render_interface(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]
         ]
         return {"interfaceAttachments": rendered}
 
@@ -301,7 +303,7 @@ class Interfaces:
                 )
             except NotFound:
                 raise absent("Port", nic["port_id"]) from None
-        return {"interfaceAttachment": nic_shown(call, nic, port)}
+        return {"interfaceAttachment": render_interface(call, nic, port)}
 
     async def attach(self, call: ApiRequest) -> dict[str, Any]:
         """Create or claim a port and start the job that attaches it on the host."""
@@ -329,7 +331,7 @@ class Interfaces:
             doing = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
             await servers.begin(db, self._service, call, row, doing, part_id=nic["id"])
         self._service.wake()
-        return {"interfaceAttachment": nic_shown(call, nic, port)}
+        return {"interfaceAttachment": render_interface(call, nic, port)}
 
     async def _wanted(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
         if fields.get("port_id"):

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from computed.access import is_admin
 from computed.api import listing
 from computed.api.paths import both, links
-from computed.api.schemas import INT_MAX, as_bool, edged_name, flag, one, whole
+from computed.api.schemas import INT_MAX, as_bool, edged_name, flag, integer, single_key_body
 from computed.db import flavors
 from computed.service import Service
 from core.api.action import Action, Actions
@@ -72,11 +72,11 @@ NEW = ObjectSchema(
     {
         "name": edged_name,
         "id": nullable(flavor_id),
-        "ram": whole(1, INT_MAX),
-        "vcpus": whole(1, INT_MAX),
-        "disk": whole(0, INT_MAX),
-        "OS-FLV-EXT-DATA:ephemeral": whole(0, INT_MAX),
-        "swap": whole(0, INT_MAX),
+        "ram": integer(1, INT_MAX),
+        "vcpus": integer(1, INT_MAX),
+        "disk": integer(0, INT_MAX),
+        "OS-FLV-EXT-DATA:ephemeral": integer(0, INT_MAX),
+        "swap": integer(0, INT_MAX),
         "rxtx_factor": factor,
         "os-flavor-access:is_public": flag,
         "description": nullable(text(0, 65535)),
@@ -84,11 +84,11 @@ NEW = ObjectSchema(
     ["name", "ram", "vcpus", "disk"],
     more=False,
 )
-CREATE = one("flavor", NEW)
-UPDATE = one(
+CREATE = single_key_body("flavor", NEW)
+UPDATE = single_key_body(
     "flavor", ObjectSchema({"description": nullable(text(0, 65535))}, ["description"], more=False)
 )
-SPECS = one("extra_specs", specs)
+SPECS = single_key_body("extra_specs", specs)
 PROJECT = ObjectSchema({"tenant": text(1, 255)}, ["tenant"], more=False)
 SORTS = {
     "flavorid": "id",
@@ -109,7 +109,7 @@ SORTS = {
 }
 
 
-def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_flavor(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the detailed API representation of a flavor."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -126,7 +126,7 @@ def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
     if call.microversion >= (2, 55):
         body["description"] = row["description"]
-    if call.microversion >= (2, 61) and call.may(
+    if call.microversion >= (2, 61) and call.is_allowed(
         f"{API}os-flavor-extra-specs:index", of={"project_id": call.identity.project_id}
     ):
         body["extra_specs"] = row["extra_specs"]
@@ -226,7 +226,7 @@ class Flavors:
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List flavors with all fields."""
         page = await self._page(call)
-        body: dict[str, Any] = {"flavors": [shown(call, row) for row in page.rows]}
+        body: dict[str, Any] = {"flavors": [render_flavor(call, row) for row in page.rows]}
         return body | listing.next_link(call, "flavors_links", page)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -256,7 +256,7 @@ class Flavors:
             if await rows.count(db, TABLE, TABLE.c.name == row["name"]):
                 raise conflict(f"Flavor with name {row['name']} already exists.")
             await rows.insert(db, TABLE, row)
-        return {"flavor": shown(call, row)}
+        return {"flavor": render_flavor(call, row)}
 
     async def _grant(self, db: Connection, flavor: str, project_id: str) -> None:
         await rows.insert(db, ACCESS, {"flavor_id": flavor, "project_id": project_id})
@@ -264,7 +264,7 @@ class Flavors:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            return {"flavor": shown(call, await self._visible(db, call))}
+            return {"flavor": render_flavor(call, await self._visible(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a flavor's description."""
@@ -273,7 +273,7 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             changes = {"description": call.part("flavor")["description"]}
             await rows.update(db, TABLE, row["id"], changes)
-        return {"flavor": shown(call, {**row, **changes})}
+        return {"flavor": render_flavor(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a flavor. Existing servers keep the values they were created with."""

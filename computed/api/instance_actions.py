@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from computed.access import get_authorized_server, get_visible_server, policy_target, visible
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import one
+from computed.api.schemas import single_key_body
 from computed.api.server_view import host_id
 from computed.db import consoles, migration_records, servers
 from computed.fault import absent
@@ -28,7 +28,7 @@ from core.sql.rows import Row
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
 SHOWN_AT_ONCE = 200  # Records rendered before yielding to other tasks.
-CONSOLE = one(
+CONSOLE = single_key_body(
     "remote_console",
     ObjectSchema(
         {
@@ -70,7 +70,7 @@ class InstanceActions:
         call.allow(of=policy_target(row))
         return row
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         body = {
             "action": row["action"],
             "instance_uuid": row["server_id"],
@@ -99,7 +99,7 @@ class InstanceActions:
             else listing.Page(action_rows, more=False)
         )
         rendered = [
-            self._shown(call, action) async for action in in_turns(page.rows, SHOWN_AT_ONCE)
+            self._render(call, action) async for action in in_turns(page.rows, SHOWN_AT_ONCE)
         ]
         body: dict[str, Any] = {"instanceActions": rendered}
         return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
@@ -118,9 +118,9 @@ class InstanceActions:
                 404,
                 f"Action for request_id {call.variables['request_id'][:80]} on instance {row['id']} not found",
             )
-        body = self._shown(call, action)
-        if call.may(f"{API}os-instance-actions:events", of=policy_target(row)) and (
-            call.microversion >= (2, 51) or call.may("context_is_admin")
+        body = self._render(call, action)
+        if call.is_allowed(f"{API}os-instance-actions:events", of=policy_target(row)) and (
+            call.microversion >= (2, 51) or call.is_allowed("context_is_admin")
         ):
             body["events"] = [self._event(call, row, event) for event in action["events"]]
         return {"instanceAction": body}
@@ -132,7 +132,7 @@ class InstanceActions:
             "finish_time": precise(event["finish_us"]),
             "result": event["result"],
         }
-        details = call.may(f"{API}os-instance-actions:events:details")
+        details = call.is_allowed(f"{API}os-instance-actions:events:details")
         if details or call.microversion < (2, 51):
             body["traceback"] = event["traceback"]
         if call.microversion >= (2, 62):
@@ -204,11 +204,11 @@ class Migrations:
             listing.cut(call, migration_rows) if paged else listing.Page(migration_rows, more=False)
         )
         body: dict[str, Any] = {
-            "migrations": [self._shown(call, migration) for migration in page.rows]
+            "migrations": [self._render(call, migration) for migration in page.rows]
         }
         return body | (listing.next_link(call, "migrations_links", page) if paged else {})
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
         body = {
             "created_at": precise(row["created_us"]),
@@ -306,7 +306,7 @@ NIC_FACTS = tuple(
 DISK_FACTS = ("read_bytes", "read_requests", "write_bytes", "write_requests", "errors_count")
 
 
-def whole_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
+def fill_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
     """Return diagnostics with every key that microversion 2.48 documents.
 
     Values that the host did not report are null. This function is pure.
@@ -356,7 +356,7 @@ class Facts:
         except RingstackError as error:
             raise Fault(409, f"The host cannot tell now: {error.message}") from None
         if call.microversion >= (2, 48):
-            return whole_diagnostics(reported)
+            return fill_diagnostics(reported)
         details = reported.get("memory_details") or {}
         flat: dict[str, Any] = {"memory": int(details.get("maximum") or 0) * 1024}
         for at, one_of in enumerate(reported.get("cpu_details") or ()):

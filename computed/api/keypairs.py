@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from computed.api import listing
 from computed.api.paths import both
 from computed.api.schemas import name as name_shape
-from computed.api.schemas import one
+from computed.api.schemas import single_key_body
 from computed.db import hosts, quotas
 from computed.guest import keypairs
 from computed.service import Service
@@ -31,7 +31,7 @@ from core.sql.rows import Row
 TABLE = tables.keypair
 SSH = "ssh"
 RULE = "os_compute_api:os-keypairs"
-CREATE = one(
+CREATE = single_key_body(
     "keypair",
     ObjectSchema(
         {

@@ -106,7 +106,7 @@ class Page(NamedTuple):
     more: bool
 
 
-def whole(call: ApiRequest, name: str) -> int | None:
+def integer_param(call: ApiRequest, name: str) -> int | None:
     """Return a non-negative integer query parameter, or None if it is absent.
 
     Raises:
@@ -122,7 +122,7 @@ def whole(call: ApiRequest, name: str) -> int | None:
 
 def limit_of(call: ApiRequest) -> int:
     """Return the requested page size, capped at `LIMIT_MAX`."""
-    limit = whole(call, "limit")
+    limit = integer_param(call, "limit")
     return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
 
 
@@ -183,7 +183,7 @@ def fields_of(call: ApiRequest) -> dict[str, list[str]]:
         allowed_ones |= {"locked"}
     if version >= (2, 83):
         allowed_ones |= SINCE_83
-    everything = call.may("os_compute_api:servers:allow_all_filters")
+    everything = call.is_allowed("os_compute_api:servers:allow_all_filters")
     filters: dict[str, list[str]] = {}
     for name, value in call.query.fields:
         if name in allowed_ones or everything:
@@ -305,7 +305,7 @@ def tests_of(fields: dict[str, list[str]]) -> tuple[list[str], list[Callable[[Ro
         if name in fields:
             columns.append(column)
             pattern = Pattern(fields[name][-1])
-            tests.append(lambda row, p=pattern, c=column: p.found_in(row[c] or ""))  # type: ignore[misc]
+            tests.append(lambda row, p=pattern, c=column: p.search(row[c] or ""))  # type: ignore[misc]
     tagged = {name: set(fields[name][-1].split(",")) for name in TAGS if name in fields}
     if tagged:
         columns.append("tags")
@@ -359,7 +359,7 @@ async def addressed(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[st
         for address in row["addresses"]:
             six = ":" in address["addr"]
             if any(
-                (name == "ip6") == six and pattern.found_in(address["addr"])
+                (name == "ip6") == six and pattern.search(address["addr"])
                 for pattern, name in patterns
             ):
                 server_ids.add(row["server_id"])

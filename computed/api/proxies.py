@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode
 from computed.access import caller_project, get_authorized_server
 from computed.api import listing
 from computed.api.paths import both, links
-from computed.api.schemas import metadata, one
+from computed.api.schemas import metadata, single_key_body
 from computed.db import servers
 from computed.fault import error_message
 from computed.jobs.devices import ports_of
@@ -101,23 +101,25 @@ class ImageProxy:
         ) + both(
             [
                 Route("GET", many, rule, self.metadata),
-                Route("POST", many, notes, self.add, 200, one("metadata", metadata)),
-                Route("PUT", many, notes, self.replace, 200, one("metadata", metadata)),
+                Route("POST", many, notes, self.add, 200, single_key_body("metadata", metadata)),
+                Route("PUT", many, notes, self.replace, 200, single_key_body("metadata", metadata)),
                 Route("GET", key, rule, self.item),
-                Route("PUT", key, notes, self.set_item, 200, one("meta", metadata)),
+                Route("PUT", key, notes, self.set_item, 200, single_key_body("meta", metadata)),
                 Route("DELETE", key, notes, self.remove_item, 204),
             ],
             until=(2, 38),
         )
 
-    def _ask(self, call: ApiRequest) -> ProxyClient:
+    def _authorized_client(self, call: ApiRequest) -> ProxyClient:
         call.allow(of={"project_id": caller_project(call)})
         return ProxyClient(self._service, call)
 
     async def _image(self, call: ApiRequest) -> Row:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
-        image = await self._ask(call).image("GET", path, what=f"Image {image_id[:80]}")
+        image = await self._authorized_client(call).image(
+            "GET", path, what=f"Image {image_id[:80]}"
+        )
         return dict(image)
 
     async def _images(self, call: ApiRequest) -> Sequence[Row]:
@@ -135,11 +137,13 @@ class ImageProxy:
                 fields.append(("instance_uuid", value.rpartition("/")[2]))
             elif name in {"minRam", "minDisk"}:
                 fields.append(({"minRam": "min_ram", "minDisk": "min_disk"}[name], value))
-        listing.whole(call, "limit")
-        response_body = await self._ask(call).image("GET", f"/images?{urlencode(fields)}")
+        listing.integer_param(call, "limit")
+        response_body = await self._authorized_client(call).image(
+            "GET", f"/images?{urlencode(fields)}"
+        )
         return list(response_body["images"])
 
-    def _shown(self, call: ApiRequest, image: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, image: Row) -> dict[str, Any]:
         properties = {
             name: str(value)
             for name, value in image.items()
@@ -175,31 +179,31 @@ class ImageProxy:
         """List images with their names and links."""
         rendered = []
         for image in await self._images(call):
-            full = self._shown(call, image)
+            full = self._render(call, image)
             rendered.append({name: full[name] for name in ("id", "name", "links")})
         return {"images": rendered} | self._more(call, rendered)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List images with all fields."""
-        rendered = [self._shown(call, image) for image in await self._images(call)]
+        rendered = [self._render(call, image) for image in await self._images(call)]
         return {"images": rendered} | self._more(call, rendered)
 
     def _more(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
-        limit = listing.whole(call, "limit")
+        limit = listing.integer_param(call, "limit")
         page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        return {"image": self._shown(call, await self._image(call))}
+        return {"image": self._render(call, await self._image(call))}
 
     async def delete(self, call: ApiRequest) -> None:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
-        await self._ask(call).image("DELETE", path, what=f"Image {image_id[:80]}")
+        await self._authorized_client(call).image("DELETE", path, what=f"Image {image_id[:80]}")
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Return the image's properties as metadata."""
-        return {"metadata": self._shown(call, await self._image(call))["metadata"]}
+        return {"metadata": self._render(call, await self._image(call))["metadata"]}
 
     async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
         changes: list[Row] = []
@@ -220,21 +224,21 @@ class ImageProxy:
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Merge items into the image's metadata."""
-        before = self._shown(call, await self._image(call))["metadata"]
+        before = self._render(call, await self._image(call))["metadata"]
         after = {**before, **call.part("metadata")}
         await self._patch(call, before, after)
         return {"metadata": after}
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all of the image's metadata."""
-        before = self._shown(call, await self._image(call))["metadata"]
+        before = self._render(call, await self._image(call))["metadata"]
         await self._patch(call, before, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
     async def item(self, call: ApiRequest) -> dict[str, Any]:
         """Show one metadata item."""
         key = call.variables["key"]
-        properties = self._shown(call, await self._image(call))["metadata"]
+        properties = self._render(call, await self._image(call))["metadata"]
         if key not in properties:
             raise Fault(404, "Metadata item was not found")
         return {"meta": {key: properties[key]}}
@@ -244,14 +248,14 @@ class ImageProxy:
         meta, key = call.part("meta"), call.variables["key"]
         if list(meta) != [key]:
             raise bad_request("Request body and URI mismatch")
-        before = self._shown(call, await self._image(call))["metadata"]
+        before = self._render(call, await self._image(call))["metadata"]
         await self._patch(call, before, {**before, **meta})
         return {"meta": meta}
 
     async def remove_item(self, call: ApiRequest) -> None:
         """Remove one metadata item."""
         key = call.variables["key"]
-        before = self._shown(call, await self._image(call))["metadata"]
+        before = self._render(call, await self._image(call))["metadata"]
         if key not in before:
             raise Fault(404, "Metadata item was not found")
         after = {name: value for name, value in before.items() if name != key}
@@ -264,7 +268,7 @@ KNOWN = frozenset(
     | {"tags", "created_at", "updated_at", "protected", "os_hash_algo", "os_hash_value"}
     | {"os_hidden", "locations", "direct_url", "stores"}
 )
-GROUP = one(
+GROUP = single_key_body(
     "security_group",
     ObjectSchema({"name": nullable(text(0, 255)), "description": nullable(text(0, 255))}),
 )
@@ -290,7 +294,7 @@ class NetworkProxy:
                     "GET",
                     "/os-tenant-networks/{network_id}",
                     f"{API}os-tenant-networks:show",
-                    self.own_one,
+                    self.show_tenant_network,
                 ),
                 Route("GET", "/os-floating-ip-pools", f"{API}os-floating-ip-pools", self.pools),
                 Route("GET", floating, f"{API}os-floating-ips:list", self.floating),
@@ -324,12 +328,12 @@ class NetworkProxy:
             ]
         )
 
-    def _ask(self, call: ApiRequest) -> ProxyClient:
+    def _authorized_client(self, call: ApiRequest) -> ProxyClient:
         call.allow(of={"project_id": caller_project(call), "user_id": call.identity.user_id})
         return ProxyClient(self._service, call)
 
     async def _networks(self, call: ApiRequest) -> list[Row]:
-        response_body = await self._ask(call).network("GET", "/networks")
+        response_body = await self._authorized_client(call).network("GET", "/networks")
         return list(response_body["networks"])
 
     async def networks(self, call: ApiRequest) -> dict[str, Any]:
@@ -340,15 +344,17 @@ class NetworkProxy:
             ]
         }
 
-    async def _one_network(self, call: ApiRequest) -> Row:
+    async def _fetch_network(self, call: ApiRequest) -> Row:
         name = call.variables["network_id"]
         path = f"/networks/{quote(name, safe='')}"
-        response_body = await self._ask(call).network("GET", path, what=f"Network {name[:80]}")
+        response_body = await self._authorized_client(call).network(
+            "GET", path, what=f"Network {name[:80]}"
+        )
         return dict(response_body["network"])
 
     async def network(self, call: ApiRequest) -> dict[str, Any]:
         """Show a network."""
-        row = await self._one_network(call)
+        row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
 
     async def own(self, call: ApiRequest) -> dict[str, Any]:
@@ -360,9 +366,9 @@ class NetworkProxy:
             ]
         }
 
-    async def own_one(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_tenant_network(self, call: ApiRequest) -> dict[str, Any]:
         """Show a network in the `os-tenant-networks` format."""
-        row = await self._one_network(call)
+        row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"], "cidr": "None"}}
 
     async def _external(self, client: ProxyClient) -> list[Row]:
@@ -371,12 +377,12 @@ class NetworkProxy:
 
     async def pools(self, call: ApiRequest) -> dict[str, Any]:
         """List the external networks that floating IPs are allocated from."""
-        external_networks = await self._external(self._ask(call))
+        external_networks = await self._external(self._authorized_client(call))
         return {
             "floating_ip_pools": [{"name": row["name"] or row["id"]} for row in external_networks]
         }
 
-    async def _floating_shown(self, client: ProxyClient, row: Row) -> dict[str, Any]:
+    async def _render_floating_ip(self, client: ProxyClient, row: Row) -> dict[str, Any]:
         pools = {one_of["id"]: one_of["name"] for one_of in await self._external(client)}
         server_id = None
         if row.get("port_id"):
@@ -392,25 +398,25 @@ class NetworkProxy:
 
     async def floating(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's floating IPs."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         response_body = await client.network(
             "GET", f"/floatingips?tenant_id={quote(caller_project(call))}"
         )
         return {
             "floating_ips": [
-                await self._floating_shown(client, row) for row in response_body["floatingips"]
+                await self._render_floating_ip(client, row) for row in response_body["floatingips"]
             ]
         }
 
     async def one(self, call: ApiRequest) -> dict[str, Any]:
-        client, name = self._ask(call), call.variables["floating_id"]
+        client, name = self._authorized_client(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         response_body = await client.network("GET", path, what=f"Floating IP {name[:80]}")
-        return {"floating_ip": await self._floating_shown(client, response_body["floatingip"])}
+        return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
     async def allocate(self, call: ApiRequest) -> dict[str, Any]:
         """Allocate a floating IP."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         pool_name = call.raw and _json(call).get("pool")
         pools = await self._external(client)
         if pool_name:
@@ -419,13 +425,13 @@ class NetworkProxy:
             raise Fault(404, "Floating IP pool not found.")
         body = {"floatingip": {"floating_network_id": pools[0]["id"]}}
         response_body = await client.network("POST", "/floatingips", body)
-        return {"floating_ip": await self._floating_shown(client, response_body["floatingip"])}
+        return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
     async def free(self, call: ApiRequest) -> None:
         """Release a floating IP."""
         name = call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
-        await self._ask(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
+        await self._authorized_client(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
 
     async def _group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         ids = {one_of.get("remote_group_id") for one_of in row.get("security_group_rules", ())}
@@ -478,10 +484,10 @@ class NetworkProxy:
 
     async def groups(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's security groups."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         query = (
             ""
-            if call.query.get("all_tenants") and call.may("context_is_admin")
+            if call.query.get("all_tenants") and call.is_allowed("context_is_admin")
             else f"?tenant_id={quote(caller_project(call))}"
         )
         response_body = await client.network("GET", f"/security-groups{query}")
@@ -499,7 +505,7 @@ class NetworkProxy:
 
     async def group(self, call: ApiRequest) -> dict[str, Any]:
         """Show a security group."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         path, label = self._group_path(call)
         response_body = await client.network("GET", path, what=label)
         return {"security_group": await self._group(call, response_body["security_group"])}
@@ -516,7 +522,7 @@ class NetworkProxy:
         }
 
     async def create_group(self, call: ApiRequest) -> dict[str, Any]:
-        client = self._ask(call)
+        client = self._authorized_client(call)
         response_body = await client.network(
             "POST", "/security-groups", {"security_group": self._named(call)}
         )
@@ -524,14 +530,14 @@ class NetworkProxy:
 
     async def change_group(self, call: ApiRequest) -> dict[str, Any]:
         """Change a security group's name or description."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         path, label = self._group_path(call)
         body = {"security_group": self._named(call)}
         response_body = await client.network("PUT", path, body, what=label)
         return {"security_group": await self._group(call, response_body["security_group"])}
 
     async def delete_group(self, call: ApiRequest) -> None:
-        client = self._ask(call)
+        client = self._authorized_client(call)
         path, label = self._group_path(call)
         try:
             await client.network("DELETE", path, what=label)
@@ -540,7 +546,7 @@ class NetworkProxy:
 
     async def create_rule(self, call: ApiRequest) -> dict[str, Any]:
         """Create an ingress security group rule."""
-        client, fields = self._ask(call), call.part("security_group_rule")
+        client, fields = self._authorized_client(call), call.part("security_group_rule")
         group_id = str(fields.get("parent_group_id") or "")
         if len(group_id.replace("-", "")) != 32:
             raise bad_request("Security group id should be uuid")
@@ -581,11 +587,13 @@ class NetworkProxy:
         if len(name.replace("-", "")) != 32:
             raise bad_request("Rule id should be uuid")
         path = f"/security-group-rules/{quote(name, safe='')}"
-        await self._ask(call).network("DELETE", path, what=f"Security group rule {name}")
+        await self._authorized_client(call).network(
+            "DELETE", path, what=f"Security group rule {name}"
+        )
 
     async def of_server(self, call: ApiRequest) -> dict[str, Any]:
         """List the security groups on a server's ports."""
-        client = self._ask(call)
+        client = self._authorized_client(call)
         async with self._service.database.read() as db:
             row = await get_authorized_server(db, call)
             held_ports = await ports_of(db, self._service, await servers.nics_of(db, row["id"]))

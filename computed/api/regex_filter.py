@@ -64,7 +64,7 @@ class Pattern:
             raise bad_request("The pattern has too many different classes.")
         self._classes = tuple(classes.values())
 
-    def found_in(self, text: str) -> bool:
+    def search(self, text: str) -> bool:
         """Return True if the pattern matches anywhere in `text` that its anchors allow."""
         begin = live = self._reach(1)
         if self._from_start:
@@ -101,7 +101,7 @@ def _parse(text: str) -> list[_Atom]:
     at = 0
     while at < len(text):
         begin = at
-        predicate, at = _one(text, at)
+        predicate, at = _parse_atom(text, at)
         written = text[begin:at]
         quantifier = text[at] if at < len(text) and text[at] in "*+?" else ""
         at += len(quantifier)
@@ -109,7 +109,7 @@ def _parse(text: str) -> list[_Atom]:
     return atoms
 
 
-def _one(text: str, at: int) -> tuple[Fits | None, int]:
+def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
     """Return the predicate of the atom at `at` and the offset of the next atom.
 
     The predicate is None for a literal, which is the last character read.

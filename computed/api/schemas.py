@@ -45,7 +45,7 @@ def as_bool(value: Any) -> bool:
     return value in TRUE
 
 
-def whole(least: int, most: int = INT_MAX) -> Check:
+def integer(least: int, most: int = INT_MAX) -> Check:
     """Return a validator for an integer in a range, which may be given as a string."""
 
     def check(value: Any, where: str) -> None:
@@ -141,7 +141,7 @@ def base64_text(most: int) -> Check:
     return check
 
 
-def one(key: str, inner: Check) -> ObjectSchema:
+def single_key_body(key: str, inner: Check) -> ObjectSchema:
     """Return the schema of a request body that has exactly one key."""
     return ObjectSchema({key: inner}, [key], more=False)
 

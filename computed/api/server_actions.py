@@ -13,7 +13,7 @@ from computed.access import get_authorized_server, policy_target
 from computed.api import server_schemas
 from computed.api.move_actions import Moves
 from computed.api.paths import both
-from computed.api.schemas import any_address, empty, name, whole
+from computed.api.schemas import any_address, empty, integer, name
 from computed.api.schemas import metadata as metadata_shape
 from computed.api.server_view import view
 from computed.api.servers import begin_delete, plain
@@ -45,7 +45,7 @@ BACKUP = ObjectSchema(
     {
         "name": name,
         "backup_type": text(),
-        "rotation": whole(0),
+        "rotation": integer(0),
         "metadata": any_object,
     },
     ["name", "backup_type", "rotation"],
@@ -65,7 +65,7 @@ CONSOLE_TYPES: dict[str, str] = {
     "os-getSPICEConsole": "spice",
     "os-getRDPConsole": "rdp",
 }
-OUTPUT = nullable(ObjectSchema({"length": nullable(whole(-1))}, more=False))
+OUTPUT = nullable(ObjectSchema({"length": nullable(integer(-1))}, more=False))
 # Maps each action to (policy rule, state table action, desired power state, order). The task state
 # comes from the state table.
 POWER: dict[str, tuple[str, str, str, str]] = {
@@ -150,7 +150,7 @@ class ServerActions:
         """Set the desired power state and add the power job in the caller's transaction."""
         servers.check(row, action)
         servers.check_placed(row)
-        await power.give_way(db, self._service, row["id"])
+        await power.cancel_pending_power_change(db, self._service, row["id"])
         columns = servers.power_request_columns(row, goal, order)
         # The state was reset manually during a rescue, so boot from the server's own disk again.
         if order and row["rescue"]:
@@ -188,7 +188,7 @@ class ServerActions:
                 self._service,
                 row["id"],
                 locked=True,
-                locked_by="owner" if owner and not call.may("context_is_admin") else "admin",
+                locked_by="owner" if owner and not call.is_allowed("context_is_admin") else "admin",
                 locked_reason=(fields or {}).get("locked_reason"),
             )
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from computed.access import get_authorized_server
 from computed.api.paths import both
-from computed.api.schemas import TAG_CHARS, metadata, one, tag
+from computed.api.schemas import TAG_CHARS, metadata, single_key_body, tag
 from computed.db import quotas, servers
 from computed.service import Service
 from core.api.call import ApiRequest, ApiResponse
@@ -17,8 +17,8 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-MANY, SINGLE = one("metadata", metadata), one("meta", metadata)
-TAGS = one("tags", array(tag, most=50))
+MANY, SINGLE = single_key_body("metadata", metadata), single_key_body("meta", metadata)
+TAGS = single_key_body("tags", array(tag, most=50))
 TAG_COUNT_MAX = 50
 
 
@@ -147,9 +147,9 @@ class Tags:
         """Check that the server has a tag, or raise Fault 404."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-        self._held(call, row)
+        self._require_tag(call, row)
 
-    def _held(self, call: ApiRequest, row: Row) -> str:
+    def _require_tag(self, call: ApiRequest, row: Row) -> str:
         tag_name = call.variables["tag"]
         if tag_name not in row["tags"]:
             raise Fault(404, f"Server {row['id']} has no tag '{tag_name[:TAG_CHARS]}'")
@@ -171,7 +171,7 @@ class Tags:
         """Remove a tag."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            tag_name = self._held(call, row)
+            tag_name = self._require_tag(call, row)
             await self._write(db, call, set(row["tags"]) - {tag_name})
 
 

@@ -51,7 +51,7 @@ async def context_of(
     groups = await service.networks.groups_of(db, call, port_ids)
     caller_target = {"project_id": call.identity.project_id}
     statuses: dict[str, str] = {}
-    if call.microversion >= (2, 16) and call.may("os_compute_api:servers:show:host_status"):
+    if call.microversion >= (2, 16) and call.is_allowed("os_compute_api:servers:show:host_status"):
         for row in await hosts.signs(db):
             up = (
                 "UP" if hosts.alive(service, row) else ("DOWN" if row["forced_down"] else "UNKNOWN")
@@ -63,8 +63,8 @@ async def context_of(
         nics,
         statuses,
         groups,
-        call.may("os_compute_api:os-extended-server-attributes"),
-        call.may("os_compute_api:servers:show:flavor-extra-specs", of=caller_target),
+        call.is_allowed("os_compute_api:os-extended-server-attributes"),
+        call.is_allowed("os_compute_api:servers:show:flavor-extra-specs", of=caller_target),
     )
 
 
@@ -96,7 +96,7 @@ def addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
     return by_network
 
 
-def flavor_shown(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any]:
+def render_embedded_flavor(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any]:
     """Return the `flavor` field of a server representation."""
     if call.microversion < (2, 47):
         return {"id": flavor["id"], "links": bookmark(call, "flavors", flavor["id"])}
@@ -113,7 +113,7 @@ def flavor_shown(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any
     return body
 
 
-def image_shown(call: ApiRequest, row: Row) -> Any:
+def render_embedded_image(call: ApiRequest, row: Row) -> Any:
     """Return a server's `image` field, or an empty string if it is volume-backed."""
     if not row["image_id"]:
         return ""
@@ -126,7 +126,7 @@ def image_shown(call: ApiRequest, row: Row) -> Any:
     return body
 
 
-def volumes_shown(call: ApiRequest, disks: Sequence[Row]) -> list[dict[str, Any]]:
+def render_attached_volumes(call: ApiRequest, disks: Sequence[Row]) -> list[dict[str, Any]]:
     """Return the attached volumes, excluding the server's local and rescue disks."""
     attached: list[dict[str, Any]] = []
     for disk in disks:
@@ -155,8 +155,10 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "user_id": row["user_id"],
         "metadata": row["metadata"],
         "hostId": host_id(row),
-        "image": image_shown(call, row),
-        "flavor": flavor_shown(call, row["flavor"], specs=context.specs and version >= (2, 47)),
+        "image": render_embedded_image(call, row),
+        "flavor": render_embedded_flavor(
+            call, row["flavor"], specs=context.specs and version >= (2, 47)
+        ),
         "created": instant(row["created_us"]),
         "updated": instant(row["updated_us"]),
         "addresses": addresses(nics),
@@ -172,12 +174,12 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "OS-EXT-STS:task_state": row["task_state"],
         "OS-EXT-STS:vm_state": row["vm_state"],
         "OS-EXT-STS:power_state": states.POWER_NUMBERS[row["seen_power"]],
-        "os-extended-volumes:volumes_attached": volumes_shown(call, disks),
+        "os-extended-volumes:volumes_attached": render_attached_volumes(call, disks),
     }
     if status in IN_PROGRESS:
         body["progress"] = row["progress"]
     if row["fault"] and status in {"ERROR", "DELETED"}:
-        body["fault"] = fault_shown(row["fault"])
+        body["fault"] = render_fault(row["fault"])
     groups = group_names(row, nics, context)
     if groups:
         body["security_groups"] = [{"name": name} for name in groups]
@@ -200,7 +202,7 @@ def group_names(row: Row, nics: Sequence[Row], context: Context) -> list[str]:
     return sorted(set[str]().union(*(context.groups[port_id] for port_id in ports)))
 
 
-def fault_shown(fault: Row) -> dict[str, Any]:
+def render_fault(fault: Row) -> dict[str, Any]:
     """Return the `fault` field, which explains why a server is in error."""
     return {
         "code": fault["code"],

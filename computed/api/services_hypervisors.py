@@ -53,7 +53,7 @@ UPDATE = ObjectSchema(
 )
 
 
-async def found_or_404(db: Connection, name: str) -> Row:
+async def get_host_or_404(db: Connection, name: str) -> Row:
     """Return the host with the given name, or raise Fault 404."""
     try:
         return await hosts.get(db, name)
@@ -82,7 +82,7 @@ class Services:
             ]
         ) + both(old, until=(2, 52))
 
-    def _shown(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
         version = call.microversion
         new = version >= (2, 53)
         body: dict[str, Any] = {
@@ -134,7 +134,7 @@ class Services:
             filter_value = call.query.get(name)
             if filter_value is not None:
                 entries = [entry for entry in entries if entry[0][column] == filter_value]
-        return {"services": [self._shown(call, row, zone) for row, zone in entries]}
+        return {"services": [self._render(call, row, zone) for row, zone in entries]}
 
     async def _changed(self, db: Connection, row: Row, columns: Row) -> Row:
         columns["updated_us"] = self._service.now_us()
@@ -169,7 +169,7 @@ class Services:
                 columns["forced_down"] = as_bool(fields["forced_down"])
             row = await self._changed(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
-        return {"service": self._shown(call, self._compute(row), zone)}
+        return {"service": self._render(call, self._compute(row), zone)}
 
     async def old_update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service identified by host and binary name (up to 2.52)."""
@@ -194,7 +194,7 @@ class Services:
                     404,
                     f"Host '{fields['host']}' with service '{fields['binary']}' could not be found.",
                 )
-            row = await self._changed(db, await found_or_404(db, fields["host"]), columns)
+            row = await self._changed(db, await get_host_or_404(db, fields["host"]), columns)
         body = {"host": row["name"], "binary": BINARY}
         if verb == "force-down":
             return {"service": {**body, "forced_down": row["forced_down"]}}
@@ -309,7 +309,7 @@ class Hypervisors:
             "vcpus_used": of(filters.VCPU, "used"),
         }
 
-    async def _held(self, db: Connection, call: ApiRequest) -> listing.Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> listing.Page:
         host_rows = await hosts.everyone(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
@@ -325,7 +325,7 @@ class Hypervisors:
         """List hypervisors without details."""
         call.allow()
         async with self._database.read() as db:
-            page = await self._held(db, call)
+            page = await self._page(db, call)
             rendered = [
                 await self._with_servers(db, call, self._brief(call, row)) for row in page.rows
             ]
@@ -355,7 +355,7 @@ class Hypervisors:
         """List hypervisors with all fields."""
         call.allow()
         async with self._database.read() as db:
-            page = await self._held(db, call)
+            page = await self._page(db, call)
             rendered = [
                 await self._with_servers(db, call, await self._full(db, call, row))
                 for row in page.rows
@@ -472,7 +472,7 @@ class OldHosts:
         """Show a host's total and used resources."""
         call.allow()
         async with self._database.read() as db:
-            row = await found_or_404(db, call.variables["host_name"])
+            row = await get_host_or_404(db, call.variables["host_name"])
             usage = await hosts.usage(db, row["id"])
         entries = []
         for project, field in (
@@ -508,7 +508,7 @@ class OldHosts:
         }:
             raise bad_request("Invalid status")
         async with self._database.write() as db:
-            row = await found_or_404(db, call.variables["host_name"])
+            row = await get_host_or_404(db, call.variables["host_name"])
             if "maintenance_mode" in fields:
                 raise not_built("Maintenance mode of hosts")
             disabled = status == "disable"
@@ -519,7 +519,7 @@ class OldHosts:
         """Reject the request, because host power control is not implemented."""
         call.allow()
         async with self._database.read() as db:
-            await found_or_404(db, call.variables["host_name"])
+            await get_host_or_404(db, call.variables["host_name"])
         raise not_built("Power of hosts")
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import one, whole
+from computed.api.schemas import integer, single_key_body
 from computed.fault import error_message
 from computed.service import Service
 from core.api.call import ApiRequest
@@ -19,11 +19,11 @@ from core.api.schema import ObjectSchema, any_object, any_value, nullable, text
 
 API = "os_compute_api:os-volumes"
 UNTIL = (2, 35)
-VOLUME = one(
+VOLUME = single_key_body(
     "volume",
     ObjectSchema(
         {
-            "size": whole(1),
+            "size": integer(1),
             "display_name": nullable(text(0, 255)),
             "display_description": nullable(text()),
             "volume_type": nullable(text()),
@@ -35,7 +35,7 @@ VOLUME = one(
         more=False,
     ),
 )
-SNAPSHOT = one(
+SNAPSHOT = single_key_body(
     "snapshot",
     ObjectSchema(
         {
@@ -50,7 +50,7 @@ SNAPSHOT = one(
 )
 
 
-def volume_shown(volume: Mapping[str, Any]) -> dict[str, Any]:
+def render_volume(volume: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a Block Storage volume to the Compute API format. This function is pure."""
     attached = [
         {
@@ -76,7 +76,7 @@ def volume_shown(volume: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def snapshot_shown(snapshot: Mapping[str, Any]) -> dict[str, Any]:
+def render_snapshot(snapshot: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a Block Storage snapshot to the Compute API format. This function is pure."""
     return {
         "id": snapshot["id"],
@@ -114,7 +114,7 @@ class VolumeProxy:
             until=UNTIL,
         )
 
-    async def _ask(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
+    async def _forward(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
         call.allow(of={"project_id": caller_project(call)})
         status, response_body = await self._service.apps.ask(
             call, method, f"/volume/v3{path}", body
@@ -128,20 +128,20 @@ class VolumeProxy:
         )
 
     def _page(self, call: ApiRequest, items: Sequence[Any]) -> list[Any]:
-        start = listing.whole(call, "offset") or 0
+        start = listing.integer_param(call, "offset") or 0
         return list(items[start : start + listing.limit_of(call)])
 
     async def volumes(self, call: ApiRequest) -> dict[str, Any]:
         """List volumes."""
-        limit, offset = listing.limit_of(call), listing.whole(call, "offset") or 0
+        limit, offset = listing.limit_of(call), listing.integer_param(call, "offset") or 0
         query = urlencode({"limit": limit, "offset": offset})
-        response_body = await self._ask(call, "GET", f"/volumes/detail?{query}")
-        return {"volumes": [volume_shown(volume) for volume in response_body["volumes"]]}
+        response_body = await self._forward(call, "GET", f"/volumes/detail?{query}")
+        return {"volumes": [render_volume(volume) for volume in response_body["volumes"]]}
 
     async def volume(self, call: ApiRequest) -> dict[str, Any]:
         """Show a volume."""
         path = f"/volumes/{quote(call.variables['name'], safe='')}"
-        return {"volume": volume_shown((await self._ask(call, "GET", path))["volume"])}
+        return {"volume": render_volume((await self._forward(call, "GET", path))["volume"])}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a volume."""
@@ -155,26 +155,26 @@ class VolumeProxy:
         for name in ("volume_type", "availability_zone", "snapshot_id"):
             if fields.get(name):
                 body[name] = fields[name]
-        response_body = await self._ask(call, "POST", "/volumes", {"volume": body})
-        return {"volume": volume_shown(response_body["volume"])}
+        response_body = await self._forward(call, "POST", "/volumes", {"volume": body})
+        return {"volume": render_volume(response_body["volume"])}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a volume."""
-        await self._ask(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
+        await self._forward(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
 
     async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
         """List snapshots."""
-        response_body = await self._ask(call, "GET", "/snapshots/detail")
+        response_body = await self._forward(call, "GET", "/snapshots/detail")
         return {
             "snapshots": [
-                snapshot_shown(one_of) for one_of in self._page(call, response_body["snapshots"])
+                render_snapshot(one_of) for one_of in self._page(call, response_body["snapshots"])
             ]
         }
 
     async def snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Show a snapshot."""
         path = f"/snapshots/{quote(call.variables['name'], safe='')}"
-        return {"snapshot": snapshot_shown((await self._ask(call, "GET", path))["snapshot"])}
+        return {"snapshot": render_snapshot((await self._forward(call, "GET", path))["snapshot"])}
 
     async def create_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         fields = call.part("snapshot")
@@ -187,9 +187,9 @@ class VolumeProxy:
             "description": fields.get("display_description"),
             "force": force,
         }
-        response_body = await self._ask(call, "POST", "/snapshots", {"snapshot": body})
-        return {"snapshot": snapshot_shown(response_body["snapshot"])}
+        response_body = await self._forward(call, "POST", "/snapshots", {"snapshot": body})
+        return {"snapshot": render_snapshot(response_body["snapshot"])}
 
     async def drop(self, call: ApiRequest) -> None:
         """Delete a snapshot."""
-        await self._ask(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")
+        await self._forward(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")

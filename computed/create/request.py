@@ -658,7 +658,7 @@ async def nics_of(
         if not rows_ and requested == "auto":
             return Nics([], allocate=True)
     else:
-        rows_ = await _named_nics(db, service, call, requested, project_id)
+        rows_ = await _requested_nics(db, service, call, requested, project_id)
     group_ids: list[str] = []
     new_port_rows = [row for row in rows_ if row["made"]]
     if new_port_rows and group_names != ["default"]:
@@ -674,7 +674,7 @@ async def nics_of(
     return Nics(rows_)
 
 
-async def _named_nics(
+async def _requested_nics(
     db: Connection, service: Service, call: ApiRequest, requested: list[Row], project_id: str
 ) -> list[Row]:
     networks = await _networks(
@@ -724,7 +724,7 @@ async def _networks(
     for network_id in ids:
         if network_id not in by_id:
             raise bad_request(f"Network {network_id} could not be found.")
-        if by_id[network_id].external and not call.may("network:attach_external_network"):
+        if by_id[network_id].external and not call.is_allowed("network:attach_external_network"):
             raise Fault(
                 403, f"It is not allowed to create an interface on external network {network_id}"
             )
@@ -758,7 +758,7 @@ async def port_row(
         raise bad_request(f"Port id {port_id[:80]} could not be found.") from None
     if port.project_id != project_id:
         raise bad_request(f"Port {port_id} not usable for instance.")
-    if port.device_id and not service.env.quirk("port-not-asked"):
+    if port.device_id and not service.env.mutant_enabled("port-not-asked"):
         raise conflict(f"Port {port_id} is still in use.")
     if not port.addresses:
         raise bad_request(f"Port {port_id} requires a FixedIP in order to be used.")

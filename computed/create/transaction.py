@@ -137,14 +137,14 @@ async def resolve_request(
         Fault: 400, 403 or 409 if the request is invalid, forbidden or in conflict.
     """
     async with service.database.read() as db:
-        resolved = await _look_up(db, service, call, fields, hints)
+        resolved = await _resolve_references(db, service, call, fields, hints)
     if resolved.nics.allocate:
         network_id = await create_request.default_network(service, call)
         resolved = resolved._replace(nics=Nics([create_request.nic_row(service, network_id)]))
     return resolved
 
 
-async def _look_up(
+async def _resolve_references(
     db: Connection, service: Service, call: ApiRequest, fields: Row, hints: Row
 ) -> CreateRequest:
     image = None
@@ -165,7 +165,7 @@ async def _look_up(
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
-    if disks[0]["hidden"] and not flavor["disk_gb"] and not call.may(ZERO_DISK):
+    if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
     nics = await create_request.nics_of(db, service, call, fields, groups, project_id=project_id)

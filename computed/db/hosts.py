@@ -212,7 +212,7 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
         for provider_id, trait in (await db.execute(sa.select(providers.provider_trait))).all():
             traits.setdefault(provider_id, set()).add(trait)
     kinds: dict[str, str] = {}
-    if filters.wanted_hypervisor(request_spec):
+    if filters.required_hypervisor(request_spec):
         result = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
         kinds = {
             name: str(host_capacity.get("hypervisor_type", ""))
@@ -249,7 +249,7 @@ def _zone_in(aggregate_metadata: Sequence[Mapping[str, str]]) -> str:
     return next((str(entry[ZONE_KEY]) for entry in aggregate_metadata if entry.get(ZONE_KEY)), ZONE)
 
 
-def _sight() -> sa.Select[Any]:
+def _host_view_query() -> sa.Select[Any]:
     """Build a query for one row per host with its CPU and memory inventories."""
     joined: sa.FromClause = TABLE
     sizes: list[sa.ColumnElement[Any]] = []
@@ -266,7 +266,7 @@ def _sight() -> sa.Select[Any]:
     return chosen.select_from(joined).order_by(TABLE.c.number)
 
 
-SIGHT = _sight()
+SIGHT = _host_view_query()
 
 
 async def usage(db: Connection, host_id: str) -> dict[str, Any]:

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from computed.fault import absent
 from computed.guest import image_properties
 from computed.service import Service
-from computed.states import refusal_of
+from computed.states import action_conflict
 from computed.tables import server as tables
 from computed.tables import work as work_tables
 from core.api.call import ApiRequest
@@ -107,14 +107,16 @@ def power_request_columns(row: Row, power: str, order: str = "", argument: str =
 
 def check(row: Row, action: str) -> None:
     """Raise Fault 409 if the server's state does not allow the action."""
-    refused = refusal_of(action, row["vm_state"], row["task_state"], row["id"])
+    refused = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
     if refused is not None:
         raise refused
 
 
 def check_unlocked(call: ApiRequest, row: Row) -> None:
     """Raise Fault 409 if the server is locked and the caller may not override it."""
-    if row["locked"] and not call.may("os_compute_api:os-lock-server:unlock:unlock_override"):
+    if row["locked"] and not call.is_allowed(
+        "os_compute_api:os-lock-server:unlock:unlock_override"
+    ):
         raise conflict(f"Instance {row['id']} is locked")
 
 

@@ -91,7 +91,7 @@ class HostDaemons:
             return ServiceLink(self._env, near, self._key, host=host)
         return ServiceLink(self._env, member.address, self._key, trust=self._trust, host=host)
 
-    async def _ask(
+    async def _request(
         self, host: str, method: str, path: str, body: Any = None, timeout_s: float = ASK_S
     ) -> Reply:
         link = self._link(host)
@@ -102,19 +102,19 @@ class HostDaemons:
 
     async def log(self, host: str, server_id: str) -> bytes:
         """Return the tail of a server's serial console output."""
-        reply = await self._ask(host, "GET", f"/log/{quote(server_id, safe='')}")
+        reply = await self._request(host, "GET", f"/log/{quote(server_id, safe='')}")
         if reply.status != 200:
             check(reply, "console log")
         return reply.body
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
         """Return a guest's diagnostic counters."""
-        reply = await self._ask(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
+        reply = await self._request(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
         return dict(check(reply, "diagnostics"))
 
     async def screenshot(self, host: str, server_id: str) -> bytes:
         """Return a screenshot of a guest as a portable pixmap (PPM)."""
-        reply = await self._ask(host, "GET", f"/screenshot/{quote(server_id, safe='')}")
+        reply = await self._request(host, "GET", f"/screenshot/{quote(server_id, safe='')}")
         if reply.status != 200:
             check(reply, "screenshot")
         return reply.body
@@ -144,15 +144,15 @@ class HostDaemons:
         """Set a user's password through the guest agent."""
         body = {"user": user, "password": password}
         path = f"/password/{quote(server_id, safe='')}"
-        check(await self._ask(host, "POST", path, body), "the guest's agent")
+        check(await self._request(host, "POST", path, body), "the guest's agent")
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         """Freeze the guest's file systems under a lease."""
         path = f"/freeze/{quote(server_id, safe='')}"
-        check(await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S), "freeze")
+        check(await self._request(host, "POST", path, lease_id.encode(), QUIESCE_S), "freeze")
 
     async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
         """Thaw the guest, and return True if it stayed frozen under this lease."""
         path = f"/thaw/{quote(server_id, safe='')}"
-        reply = await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S)
+        reply = await self._request(host, "POST", path, lease_id.encode(), QUIESCE_S)
         return bool(check(reply, "thaw")["stayed_frozen"])

@@ -21,7 +21,7 @@ SEEN_EVERY_US = 4_000_000
 FAULT_CHARS = 1000
 
 
-def seen_columns(observed: Observed) -> Row:
+def observed_columns(observed: Observed) -> Row:
     """Return the server columns that store an observation."""
     return {
         "seen_power": observed.power,
@@ -44,7 +44,7 @@ def turned_off(row: Row) -> Row:
     return {"vm_state": states.STOPPED, "power": STOPPED, "orders": []}
 
 
-async def hear(db: Connection, service: Service, host: str, report: HostReport) -> None:
+async def apply_report(db: Connection, service: Service, host: str, report: HostReport) -> None:
     """Store a host's report and wake the tasks waiting on servers that changed."""
     host_row = await hosts.record_heartbeat(db, service, host, report.capacity)
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
@@ -54,7 +54,7 @@ async def hear(db: Connection, service: Service, host: str, report: HostReport) 
         observed = observed_by_id.get(row["id"]) or Observed(
             row["id"], ABSENT, order_done=row["seen_order"]
         )
-        columns = seen_columns(observed)
+        columns = observed_columns(observed)
         columns["seen_order"] = max(columns["seen_order"], row["seen_order"])
         if any(row[name] != value for name, value in columns.items()):
             await rows.update(db, servers.TABLE, row["id"], columns)
@@ -108,6 +108,6 @@ async def is_due(db: Connection, service: Service, host: str, report: HostReport
         observed = observed_by_id.get(server_row["id"]) or Observed(
             server_row["id"], ABSENT, order_done=server_row["seen_order"]
         )
-        if any(server_row[name] != value for name, value in seen_columns(observed).items()):
+        if any(server_row[name] != value for name, value in observed_columns(observed).items()):
             return True
     return False

@@ -34,7 +34,7 @@ async def build(service: Service, work: Row) -> Finish:
                 db, service, row["id"], present=True, task_state="spawning", **power_columns
             )
 
-        await devices.make_disks(job, row["host"], start)
+        await devices.connect_disks(job, row["host"], start)
         row = await job.server()
     number = row["order_number"]
     await job.until(lambda server_row: is_on(server_row, number))

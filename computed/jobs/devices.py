@@ -101,15 +101,15 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
     return {**disk, **changes}
 
 
-async def make_volume(job: ServerJob, disk: Row) -> Row:
+async def ensure_volume(job: ServerJob, disk: Row) -> Row:
     """Claim a disk if needed, wait for its volume's data and return the disk row."""
     if disk["attachment_id"] is None:
         async with job.writing() as db:
             disk = await claim_disk(db, job.service, await servers.get(db, job.server_id), disk)
-    return {**disk, "size_gb": (await volume_made(job, disk["volume_id"])).size_gb}
+    return {**disk, "size_gb": (await wait_for_volume(job, disk["volume_id"])).size_gb}
 
 
-async def volume_made(job: ServerJob, volume_id: str) -> Volume:
+async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
     """Wait until a volume has its contents and size, and return it.
 
     Raises:
@@ -140,7 +140,7 @@ async def follow_volume(db: Connection, service: Service, server_id: str, job_pa
     root = next((disk for disk in disks if disk["boot_index"] == 0), None)
     if root is None or "contents_id" not in job_params:
         return
-    await service.volumes.give_up_reimage(db, service_context, job_params["contents_id"])
+    await service.volumes.cancel_reimage(db, service_context, job_params["contents_id"])
     try:
         volume = await service.volumes.volume(db, service_context, root["volume_id"])
     except NotFound:  # The volume was force-deleted.
@@ -182,7 +182,7 @@ async def fit_disks(job: ServerJob, flavor: Row) -> None:
             async with job.writing() as db:
                 service_context = job.service.context()
                 await job.service.volumes.extend(db, service_context, disk["volume_id"], size_gb)
-            if (await volume_made(job, disk["volume_id"])).size_gb < size_gb:
+            if (await wait_for_volume(job, disk["volume_id"])).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
     used_devices = {disk["device"] for disk in disks}
     local_disks.assign_labels([*disks, *promised.values()], properties)
@@ -214,7 +214,7 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
             await rows.insert(db, servers.DISKS, larger)
 
 
-async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> None:
+async def connect_disks(job: ServerJob, host: str, then: Then | None = None) -> None:
     """Connect all of a server's disks to a host.
 
     The callback `then` runs in the transaction that records the connections.
@@ -222,7 +222,7 @@ async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> Non
     exports = []
     for disk in await job.staying_disks():
         if disk["source"] != "replaced" and needs_export(disk):
-            ready_disk = await make_volume(job, disk)
+            ready_disk = await ensure_volume(job, disk)
             name = device_name(ready_disk)
             opened = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
             exports.append((ready_disk, opened))
@@ -257,7 +257,7 @@ async def connect_disk(job: ServerJob, disk: Row, host: str, then: Then | None =
 
     The callback `then` runs in the transaction that records the connection.
     """
-    ready_disk = await make_volume(job, disk)
+    ready_disk = await ensure_volume(job, disk)
     if needs_export(disk):
         opened = await job.service.volumes.open_export(
             ready_disk["attachment_id"], host, device_name(ready_disk)
@@ -324,7 +324,7 @@ async def hold_disk(job: ServerJob, disk: Row) -> None:
         return
     if disk["connection"] is not None and not is_parked:
         disk = await disconnect_disk(job, disk)
-    ready_disk = await make_volume(job, disk)
+    ready_disk = await ensure_volume(job, disk)
     opened = await job.service.volumes.open_export(
         ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
     )
@@ -390,7 +390,7 @@ async def rename_ports(db: Connection, service: Service, server: Row, hostname: 
             )
 
 
-def shown_addresses(port: Port) -> list[Row]:
+def address_entries(port: Port) -> list[Row]:
     """Return a port's fixed and floating addresses in the format that servers store."""
     fixed = [{"addr": address, "type": "fixed"} for _, address in port.addresses]
     return fixed + [{"addr": address, "type": "floating"} for address in port.floating]
@@ -453,7 +453,7 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
         "port_id": port.id,
         "network_id": port.network_id,
         "mac": port.mac,
-        "addresses": shown_addresses(port),
+        "addresses": address_entries(port),
         "asked": {**port_request, "bound": binding.host},
     }
     await rows.update(db, servers.NICS, nic["id"], columns)

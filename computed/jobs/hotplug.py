@@ -19,7 +19,7 @@ from core.sql.rows import Row
 SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
 
 
-async def _held(job: ServerJob, kind: str) -> Row | None:
+async def _find_device(job: ServerJob, kind: str) -> Row | None:
     device_rows = await (job.disks() if kind == "disk" else job.nics())
     return next((device for device in device_rows if device["id"] == job.asked["part_id"]), None)
 
@@ -60,7 +60,7 @@ async def attach_disk(service: Service, work: Row) -> Finish:
     """Connect the volume to the server's host and wait until the guest has it."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk = await _held(job, "disk")
+    disk = await _find_device(job, "disk")
     if disk is None:
         return _nothing
     # Reserve the volume until the server has a host again.
@@ -90,7 +90,7 @@ async def detach_disk(service: Service, work: Row) -> Finish:
     """Unplug the disk from the guest, then delete the attachment."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk = await _held(job, "disk")
+    disk = await _find_device(job, "disk")
     if disk is not None:
         if disk["connection"] is not None:
             await job.change_disk(disk["id"], connection=None)
@@ -112,7 +112,7 @@ async def attach_nic(service: Service, work: Row) -> Finish:
     """Wait until the guest has the interface."""
     job = ServerJob(service, work)
     row = await job.server()
-    nic = await _held(job, "nic")
+    nic = await _find_device(job, "nic")
     if nic is None:
         return _nothing
     if row["host"] and row["present"]:
@@ -134,7 +134,7 @@ async def detach_nic(service: Service, work: Row) -> Finish:
     """Unplug the interface from the guest, then release the port."""
     job = ServerJob(service, work)
     row = await job.server()
-    nic = await _held(job, "nic")
+    nic = await _find_device(job, "nic")
     if nic is not None:
         port_id = nic["port_id"]
         # Clearing the MAC address removes the interface from the guest's definition.

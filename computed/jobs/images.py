@@ -241,7 +241,7 @@ async def drop(db: Connection, service: Service, job_params: Row, *, done: bool 
     An image that already has its contents is kept unless `done` is set, because users wait only for
     that before deleting the server.
     """
-    remove = service.images.delete if done else service.images.give_up
+    remove = service.images.delete if done else service.images.delete_if_incomplete
     await remove(db, job_params["image_id"])
     for snapshot_id in (*job_params.get("snapshot_ids", ()), job_params.get("snapshot_id")):
         if snapshot_id is not None:

@@ -35,7 +35,7 @@ async def settle(job: ServerJob, host: str) -> None:
         await devices.bind_nics(db, job.service, await servers.get(db, job.server_id))
         await servers.change(db, job.service, job.server_id, present=True)
 
-    await devices.make_disks(job, host, arrive)
+    await devices.connect_disks(job, host, arrive)
 
 
 async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:

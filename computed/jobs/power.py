@@ -40,7 +40,7 @@ async def power(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def give_way(db: Connection, service: Service, server_id: str) -> None:
+async def cancel_pending_power_change(db: Connection, service: Service, server_id: str) -> None:
     """Cancel a superseded power job without reverting the desired state."""
     same = {"subject_id": server_id, "kind": "server.power"}
     for work in await rows.filter_by(db, servers.JOBS.table, **same):

@@ -68,7 +68,9 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
                 db, service_context, disk["volume_id"], image_id
             )
             await job.remember(db, contents_id=promised)
-    if (await devices.volume_made(job, disk["volume_id"])).contents_id != job.asked["contents_id"]:
+    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.asked[
+        "contents_id"
+    ]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
 
 

@@ -80,7 +80,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
         (server_disk for server_disk in await job.disks() if server_disk["id"] == disk_id), None
     )
     if fresh is not None and fresh["boot_index"] != 0:
-        ready_disk = await devices.make_volume(job, fresh)
+        ready_disk = await devices.ensure_volume(job, fresh)
         await job.change(task_state="rebuild_spawning")
         await job.off()
         now = await _row(job, disk_id)

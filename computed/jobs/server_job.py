@@ -105,7 +105,7 @@ class ServerJob:
         async with self.writing() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
-    async def wish(self, power: str, order: str = "") -> Row:
+    async def request_power_state(self, power: str, order: str = "") -> Row:
         """Set the desired power state and return the updated server row.
 
         Orders that other jobs added meanwhile are preserved.
@@ -160,12 +160,12 @@ class ServerJob:
     async def off(self) -> Row:
         """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
-            await self.wish("stopped")
+            await self.request_power_state("stopped")
         return await self.until(is_off)
 
     async def on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
-        row = await self.wish("running", "start")
+        row = await self.request_power_state("running", "start")
         number = row["order_number"]
         return await self.until(lambda server_row: is_on(server_row, number))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from computed.placement.claims_api import Allocations
-from computed.placement.fault import refusal
+from computed.placement.fault import error_response
 from computed.placement.names import Names
 from computed.placement.providers import Providers
 from computed.service import Service
@@ -41,7 +41,7 @@ def routes_of(service: Service) -> list[Route]:
     return route_list
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Placement API application for a compute service."""
     return App(
         service.env,
@@ -50,5 +50,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal, PLACEMENT),
+        dialect=ApiConventions(error_response, PLACEMENT),
     )

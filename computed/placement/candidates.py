@@ -52,16 +52,16 @@ class Candidate(NamedTuple):
     mappings: Mapping[str, tuple[str, ...]]
 
 
-def fits_amount(offer: Offer, name: str, amount: int) -> bool:
+def can_allocate(offer: Offer, name: str, amount: int) -> bool:
     """Return True if a provider can allocate `amount` of the resource class `name`."""
     stock = offer.stocks.get(name)
-    if stock is None or amount > stock.room:
+    if stock is None or amount > stock.free:
         return False
     step, least = offer.step_sizes.get(name, 1), offer.min_units.get(name, 1)
     return least <= amount <= stock.max_unit and amount % step == 0
 
 
-def fits_group(offer: Offer, group: Group) -> bool:
+def matches_group(offer: Offer, group: Group) -> bool:
     """Return True if a provider meets a group's trait and aggregate constraints."""
     return (
         all(any_of & offer.traits for any_of in group.required)
@@ -84,22 +84,22 @@ def spread(tree: Sequence[Offer], group: Group) -> Iterator[dict[str, str]]:
     ]
     names = sorted(group.resources)
     choices = [
-        [offer.id for offer in homes if fits_amount(offer, name, group.resources[name])]
+        [offer.id for offer in homes if can_allocate(offer, name, group.resources[name])]
         for name in names
     ]
     for combination in itertools.islice(itertools.product(*choices), COMBINATIONS_MAX):
         yield dict(zip(names, combination, strict=True))
 
 
-def whole(tree: Sequence[Offer], group: Group) -> list[str]:
+def providers_for_numbered_group(tree: Sequence[Offer], group: Group) -> list[str]:
     """Return the IDs of the providers in a tree that can satisfy a numbered group."""
     if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
         return []
     return [
         offer.id
         for offer in tree
-        if fits_group(offer, group)
-        and all(fits_amount(offer, name, amount) for name, amount in group.resources.items())
+        if matches_group(offer, group)
+        and all(can_allocate(offer, name, amount) for name, amount in group.resources.items())
     ]
 
 
@@ -116,7 +116,7 @@ def candidates(
     for root_id in sorted(trees):
         tree = trees[root_id]
         ways: list[list[dict[str, str] | str]] = [list(spread(tree, group)) for group in plain]
-        ways += [list(whole(tree, group)) for group in numbered]
+        ways += [list(providers_for_numbered_group(tree, group)) for group in numbered]
         for choice in itertools.islice(itertools.product(*ways), COMBINATIONS_MAX):
             candidate = _candidate(tree, root_id, [*plain, *numbered], choice, isolate=isolate)
             if candidate is not None:
@@ -151,7 +151,7 @@ def _candidate(
     by_id = {offer.id: offer for offer in tree}
     for provider_id, provider_amounts in amounts.items():
         if not all(
-            fits_amount(by_id[provider_id], name, amount)
+            can_allocate(by_id[provider_id], name, amount)
             for name, amount in provider_amounts.items()
         ):
             return None

@@ -135,7 +135,7 @@ class Allocations:
             for resource, amount in resources.items():
                 more = amount - current.get(provider_id, {}).get(resource, 0)
                 stock = offer.stocks.get(resource)
-                if stock is None or more > stock.room or amount > stock.max_unit:
+                if stock is None or more > stock.free or amount > stock.max_unit:
                     raise Fault(
                         409,
                         f"Unable to allocate inventory: Unable to create allocation for '{resource}' on resource provider '{provider_id}'. The requested amount would exceed the capacity.",

@@ -25,7 +25,7 @@ class CodedFault(Fault):
         self.reason = code
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Return the HTTP response for a fault."""
     code = fault.reason if isinstance(fault, CodedFault) else "placement.undefined_code"
     error = {

@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.placement.providers import known_class
+from computed.placement.providers import class_exists
 from computed.placement.standard import CLASSES, CUSTOM, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
@@ -37,11 +37,11 @@ class Names:
         return [
             Route("GET", top, f"{rule}:list", self.classes, since=(1, 2)),
             Route("POST", top, f"{rule}:create", self.add_class, 201, new, (1, 2)),
-            Route("GET", single, f"{rule}:show", self.one_class, since=(1, 2)),
+            Route("GET", single, f"{rule}:show", self.show_class, since=(1, 2)),
             Route("PUT", single, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
             Route("DELETE", single, f"{rule}:delete", self.drop_class, 204, since=(1, 2)),
             Route("GET", traits, f"{trait_rule}:list", self.traits, since=(1, 6)),
-            Route("GET", trait_path, f"{trait_rule}:show", self.one_trait, 204, since=(1, 6)),
+            Route("GET", trait_path, f"{trait_rule}:show", self.check_trait, 204, since=(1, 6)),
             Route("PUT", trait_path, f"{trait_rule}:update", self.ensure_trait, 201, since=(1, 6)),
             Route("DELETE", trait_path, f"{trait_rule}:delete", self.drop_trait, 204, since=(1, 6)),
         ]
@@ -61,11 +61,11 @@ class Names:
             class_names = await self._all(db, tables.resource_class, CLASSES)
         return {"resource_classes": [self._class(name) for name in class_names]}
 
-    async def one_class(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_class(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
-            if not await known_class(db, name):
+            if not await class_exists(db, name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
         return self._class(name)
 
@@ -139,7 +139,7 @@ class Names:
             ]
         return {"traits": trait_names}
 
-    async def one_trait(self, call: ApiRequest) -> None:
+    async def check_trait(self, call: ApiRequest) -> None:
         """Check that a trait exists, or raise Fault 404."""
         call.allow()
         name = call.variables["name"]

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from computed.api.schemas import name as name_shape
 from computed.api.schemas import uuid
-from computed.placement.candidates import fits_amount, fits_group
+from computed.placement.candidates import can_allocate, matches_group
 from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent
 from computed.placement.query import groups_of, json_of, offer_of
 from computed.placement.standard import CLASSES, TRAITS
@@ -86,13 +86,13 @@ async def provider_of(db: Connection, name: str) -> Row:
     return row
 
 
-async def known_class(db: Connection, name: str) -> bool:
+async def class_exists(db: Connection, name: str) -> bool:
     """Return True if a resource class exists."""
     table = tables.resource_class
     return name in CLASSES or await rows.count(db, table, table.c.name == name) > 0
 
 
-async def known_traits(db: Connection, names: Sequence[str]) -> None:
+async def check_traits_exist(db: Connection, names: Sequence[str]) -> None:
     """Raise Fault 400 if any of the traits does not exist."""
     table = tables.trait
     custom_traits = {row["name"] for row in await rows.fetch_all(db, sa.select(table))}
@@ -101,7 +101,7 @@ async def known_traits(db: Connection, names: Sequence[str]) -> None:
         raise bad_request(f"No such trait(s): {', '.join(missing)[:200]}.")
 
 
-def inventory_shown(row: Row) -> dict[str, Any]:
+def render_inventory(row: Row) -> dict[str, Any]:
     """Return the API representation of an inventory."""
     return {name: row[name] for name in FIELDS}
 
@@ -153,7 +153,7 @@ class Providers:
             Route("PUT", groups, f"{RULE}:aggregates:update", self.set_aggregates, since=(1, 1)),
         ]
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
         href = f"/placement/resource_providers/{row['id']}"
         names = ["self", "inventories", "usages"]
@@ -194,10 +194,12 @@ class Providers:
             provider_rows = await rows.fetch_all(
                 db, sa.select(table).where(*where).order_by(table.c.created_us)
             )
-            provider_rows = [row for row in provider_rows if await self._fits(db, call, row)]
-        return {"resource_providers": [self._shown(call, row) for row in provider_rows]}
+            provider_rows = [
+                row for row in provider_rows if await self._matches_query(db, call, row)
+            ]
+        return {"resource_providers": [self._render(call, row) for row in provider_rows]}
 
-    async def _fits(self, db: Connection, call: ApiRequest, row: Row) -> bool:
+    async def _matches_query(self, db: Connection, call: ApiRequest, row: Row) -> bool:
 
         groups = groups_of(call, numbered=False)
         if not groups:
@@ -205,8 +207,8 @@ class Providers:
         offer = await offer_of(db, row)
 
         group = groups[0]
-        return fits_group(offer, group) and all(
-            fits_amount(offer, name, amount) for name, amount in group.resources.items()
+        return matches_group(offer, group) and all(
+            can_allocate(offer, name, amount) for name, amount in group.resources.items()
         )
 
     async def create(self, call: ApiRequest) -> ApiResponse:
@@ -244,7 +246,7 @@ class Providers:
             await rows.insert(db, table, row)
         where = (("Location", call.url("resource_providers", name)),)
         if call.microversion >= (1, 20):
-            return ApiResponse(self._shown(call, row), 200, where)
+            return ApiResponse(self._render(call, row), 200, where)
         return ApiResponse(None, 201, where)
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
@@ -253,7 +255,7 @@ class Providers:
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
-            return self._shown(call, await self._row(db, call))
+            return self._render(call, await self._row(db, call))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a provider."""
@@ -271,7 +273,7 @@ class Providers:
                     DUPLICATE,
                 )
             await rows.update(db, table, row["id"], {"name": fields["name"]})
-        return self._shown(call, {**row, "name": fields["name"]})
+        return self._render(call, {**row, "name": fields["name"]})
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a provider that has no allocations and no child providers."""
@@ -293,7 +295,7 @@ class Providers:
                 )
             await rows.delete(db, table, table.c.id == row["id"])
 
-    async def _held(self, db: Connection, provider_id: str) -> dict[str, Row]:
+    async def _inventories_by_class(self, db: Connection, provider_id: str) -> dict[str, Row]:
         table = tables.inventory
         query = sa.select(table).where(table.c.provider_id == provider_id)
         inventory_rows = await rows.fetch_all(db, query.order_by(table.c.resource_class))
@@ -303,10 +305,10 @@ class Providers:
         """List a provider's inventories."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            by_class = await self._held(db, row["id"])
+            by_class = await self._inventories_by_class(db, row["id"])
         return {
             "inventories": {
-                name: inventory_shown(inventory_row) for name, inventory_row in by_class.items()
+                name: render_inventory(inventory_row) for name, inventory_row in by_class.items()
             },
             "resource_provider_generation": row["generation"],
         }
@@ -316,11 +318,11 @@ class Providers:
         name = call.variables["class_name"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            by_class = await self._held(db, row["id"])
+            by_class = await self._inventories_by_class(db, row["id"])
         if name not in by_class:
             raise Fault(404, f"No inventory of class {name[:80]} for {row['id']}")
         return {
-            **inventory_shown(by_class[name]),
+            **render_inventory(by_class[name]),
             "resource_provider_generation": row["generation"],
         }
 
@@ -332,7 +334,7 @@ class Providers:
         Raises:
             Fault: 400 for invalid input, or 409 if a removed inventory is in use.
         """
-        current = await self._held(db, row["id"])
+        current = await self._inventories_by_class(db, row["id"])
         for name, inventory_row in current.items():
             if name not in desired:
                 if inventory_row["used"]:
@@ -345,7 +347,7 @@ class Providers:
                     db, tables.inventory, tables.inventory.c.id == inventory_row["id"]
                 )
         for name, fields in desired.items():
-            if not await known_class(db, name):
+            if not await class_exists(db, name):
                 raise bad_request(f"Unknown resource class {name[:80]}")
             columns = self._columns(call, name, fields)
             if name in current:
@@ -386,10 +388,10 @@ class Providers:
             row = await self._row(db, call)
             generation = await self._bump(db, row, call.body["resource_provider_generation"])
             await self._put(db, call, row, desired)
-            by_class = await self._held(db, row["id"])
+            by_class = await self._inventories_by_class(db, row["id"])
         return {
             "inventories": {
-                name: inventory_shown(inventory_row) for name, inventory_row in by_class.items()
+                name: render_inventory(inventory_row) for name, inventory_row in by_class.items()
             },
             "resource_provider_generation": generation,
         }
@@ -398,7 +400,7 @@ class Providers:
         fields = {key: value for key, value in call.body.items() if key in INVENTORY}
         async with self._database.write() as db:
             row = await self._row(db, call)
-            current = await self._held(db, row["id"])
+            current = await self._inventories_by_class(db, row["id"])
             if new == (name in current):
                 raise Fault(
                     409 if new else 400,
@@ -406,11 +408,11 @@ class Providers:
                 )
             generation = await self._bump(db, row, call.body.get("resource_provider_generation"))
             desired = {
-                key: inventory_shown(inventory_row) for key, inventory_row in current.items()
+                key: render_inventory(inventory_row) for key, inventory_row in current.items()
             } | {name: fields}
             await self._put(db, call, row, desired)
-            now = (await self._held(db, row["id"]))[name]
-        return {**inventory_shown(now), "resource_provider_generation": generation}
+            now = (await self._inventories_by_class(db, row["id"]))[name]
+        return {**render_inventory(now), "resource_provider_generation": generation}
 
     async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """Add an inventory of one resource class."""
@@ -425,11 +427,11 @@ class Providers:
         name = call.variables["class_name"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            current = await self._held(db, row["id"])
+            current = await self._inventories_by_class(db, row["id"])
             if name not in current:
                 raise Fault(404, f"No inventory of class {name[:80]} found for delete")
             remaining = {
-                key: inventory_shown(inventory_row)
+                key: render_inventory(inventory_row)
                 for key, inventory_row in current.items()
                 if key != name
             }
@@ -447,7 +449,7 @@ class Providers:
         """Show a provider's usage of each resource class."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            by_class = await self._held(db, row["id"])
+            by_class = await self._inventories_by_class(db, row["id"])
         return {
             "resource_provider_generation": row["generation"],
             "usages": {name: inventory_row["used"] for name, inventory_row in by_class.items()},
@@ -498,7 +500,7 @@ class Providers:
         trait_names = sorted(call.body["traits"])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await known_traits(db, trait_names)
+            await check_traits_exist(db, trait_names)
             generation = await self._bump(db, row, call.body["resource_provider_generation"])
             await self._put_traits(db, row, trait_names)
         return {"traits": trait_names, "resource_provider_generation": generation}

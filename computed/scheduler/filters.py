@@ -25,7 +25,7 @@ class Inventory(NamedTuple):
     max_unit: int = 2**31 - 1
 
     @property
-    def room(self) -> int:
+    def free(self) -> int:
         """The amount that can still be claimed."""
         return int((self.total - self.reserved) * self.ratio) - self.used
 
@@ -85,7 +85,7 @@ class SchedulingResult(NamedTuple):
 Filter = Callable[[HostView, RequestSpec], str]
 
 
-def is_named(host: HostView, spec: RequestSpec) -> str:
+def is_requested_host(host: HostView, spec: RequestSpec) -> str:
     """Reject every host except the requested one, if a host was requested."""
     return f"it is not {spec.host}" if spec.host and host.name != spec.host else ""
 
@@ -121,8 +121,8 @@ def has_capacity(host: HostView, spec: RequestSpec) -> str:
         stock = host.stocks.get(name, NOTHING)
         if requested > stock.max_unit:
             short.append(f"{requested} {unit} are more than one server may have there")
-        elif requested > stock.room:
-            short.append(f"{unit} short by {requested - stock.room}")
+        elif requested > stock.free:
+            short.append(f"{unit} short by {requested - stock.free}")
     return ", ".join(short)
 
 
@@ -134,7 +134,7 @@ def has_traits(host: HostView, spec: RequestSpec) -> str:
     return ", ".join(problems + ([f"it has {', '.join(unwanted)}"] if unwanted else []))
 
 
-def fits_aggregates(host: HostView, spec: RequestSpec) -> str:
+def matches_aggregate_specs(host: HostView, spec: RequestSpec) -> str:
     """Reject a host unless each aggregate spec of the flavor matches one of its aggregates."""
     for key, expected in spec.aggregate_specs.items():
         values = {
@@ -155,20 +155,20 @@ def matches(expression: str, values: set[str]) -> bool:
     return bool(choices & values)
 
 
-def wanted_hypervisor(spec: RequestSpec) -> str:
+def required_hypervisor(spec: RequestSpec) -> str:
     """Return the hypervisor type that the image requires, or an empty string for any."""
     return spec.image.get("img_hv_type", "") or spec.image.get("hypervisor_type", "")
 
 
-def fits_image(host: HostView, spec: RequestSpec) -> str:
+def matches_image_hypervisor(host: HostView, spec: RequestSpec) -> str:
     """Reject a host whose hypervisor type differs from the one the image requires."""
-    required_type = wanted_hypervisor(spec)
+    required_type = required_hypervisor(spec)
     if required_type and required_type.lower() != host.hypervisor_type.lower():
         return f"the image wants {required_type}, the host runs {host.hypervisor_type}"
     return ""
 
 
-def fits_group(host: HostView, spec: RequestSpec) -> str:
+def satisfies_group_policy(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that violates the server group's affinity or anti-affinity."""
     here = spec.group_hosts.get(host.name, 0)
     if spec.policy == "affinity" and spec.group_hosts and not here:
@@ -178,7 +178,7 @@ def fits_group(host: HostView, spec: RequestSpec) -> str:
     return ""
 
 
-def fits_hints(host: HostView, spec: RequestSpec) -> str:
+def satisfies_hints(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that violates the `same_host` or `different_host` hint."""
     if spec.same_host and host.name not in spec.same_host:
         return f"not the same host as {', '.join(sorted(spec.same_host))}"
@@ -188,16 +188,16 @@ def fits_hints(host: HostView, spec: RequestSpec) -> str:
 
 
 FILTERS: Mapping[str, Filter] = {
-    "host": is_named,
+    "host": is_requested_host,
     "excluded": is_not_excluded,
     "up": is_up,
     "zone": is_in_zone,
     "room": has_capacity,
     "traits": has_traits,
-    "aggregates": fits_aggregates,
-    "image": fits_image,
-    "group": fits_group,
-    "hints": fits_hints,
+    "aggregates": matches_aggregate_specs,
+    "image": matches_image_hypervisor,
+    "group": satisfies_group_policy,
+    "hints": satisfies_hints,
 }
 
 
@@ -212,7 +212,7 @@ def filters_of(spec: RequestSpec) -> dict[str, Filter]:
         "zone": not spec.zone,
         "traits": not (spec.required or spec.forbidden),
         "aggregates": not spec.aggregate_specs,
-        "image": not wanted_hypervisor(spec),
+        "image": not required_hypervisor(spec),
         "group": not spec.policy,
         "hints": not (spec.same_host or spec.different_host),
     }
@@ -228,7 +228,7 @@ def weight(host: HostView, spec: RequestSpec) -> float:
     for name in UNITS:
         stock = host.stocks.get(name)
         if stock is not None and stock.total:
-            score += stock.room / (stock.total * stock.ratio)
+            score += stock.free / (stock.total * stock.ratio)
     sign = SOFT.get(spec.policy, 0)
     return score + 10 * sign * spec.group_hosts.get(host.name, 0)
 

@@ -71,7 +71,7 @@ class RequestContext:
         """True if the request had no token."""
         return self._identity is None
 
-    def may(self, rule: str, of: Mapping[str, Any] = NOTHING, **target: Any) -> bool:
+    def is_allowed(self, rule: str, of: Mapping[str, Any] = NOTHING, **target: Any) -> bool:
         """Return True if the caller passes a policy rule for a target.
 
         Results are cached per request, because lists check the same rule for each row.
@@ -94,7 +94,7 @@ class RequestContext:
         resource's attributes (`of`) as `%(<name>)s`, with `of` taking precedence.
         """
         name = rule or self.rule
-        if not self.may(name, of, **target):
+        if not self.is_allowed(name, of, **target):
             raise forbidden(f"You are not authorized to perform the requested action: {name}.")
         self.allowed = True
 
@@ -103,4 +103,4 @@ class RequestContext:
 
         Unless access was already granted, the rule is checked without any resource attributes.
         """
-        return self.allowed or self.absence_is_open or self.may(self.rule)
+        return self.allowed or self.absence_is_open or self.is_allowed(self.rule)

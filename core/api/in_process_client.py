@@ -16,7 +16,7 @@ from core.api.context import RequestContext
 from core.api.fault import JSON
 from core.api.microversion import HEADER
 from core.http.message import Request
-from core.rpc.service_server import CALLER, whole
+from core.rpc.service_server import CALLER, read_response_body
 
 
 class InProcessClient:
@@ -65,5 +65,5 @@ class InProcessClient:
         if app is None:
             return 404, None
         response = await app.handle(request)
-        response_bytes = await whole(response)
+        response_bytes = await read_response_body(response)
         return response.status, msgspec.json.decode(response_bytes) if response_bytes else None

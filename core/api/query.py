@@ -34,7 +34,7 @@ class Inexact(NamedTuple):
     comparator: str
     wanted: str
 
-    def fits(self, row: Mapping[str, Any]) -> bool:
+    def matches(self, row: Mapping[str, Any]) -> bool:
         """Return True if a row passes the filter; a missing attribute never passes."""
         value = row.get(self.attribute)
         return isinstance(value, str) and COMPARATORS[self.comparator](value, self.wanted)
@@ -128,7 +128,7 @@ def page_of(rows: Iterable[dict[str, Any]], query: Query, *filters: str, limit_m
     for row in rows:
         if marker is not None and row["id"] <= marker:
             continue
-        if not all(row_filter.fits(row) for row_filter in inexact_filters):
+        if not all(row_filter.matches(row) for row_filter in inexact_filters):
             continue
         if len(page) == limit:
             return Page(page, truncated=True)

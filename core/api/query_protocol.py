@@ -127,7 +127,7 @@ def answer(namespace: str, action: str, result: Mapping[str, Any] | None, reques
     return f'<{action}Response xmlns="{namespace}">{inner}</{action}Response>'.encode()
 
 
-def refusal(namespace: str, fault: Fault) -> Response:
+def error_response(namespace: str, fault: Fault) -> Response:
     """Return the XML error response for a fault."""
     has_aws_code = isinstance(fault, QueryFault)
     code = fault.code if has_aws_code else CODES.get(fault.status, "ValidationError")

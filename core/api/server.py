@@ -26,7 +26,7 @@ from core.http.listener import (
     ascii_request_line,
     close_body,
     fault_of_framing,
-    refusal,
+    raw_error_response,
     report_failure,
 )
 from core.http.message import Body, Request, Response
@@ -104,7 +104,7 @@ class ApiConnection(Connection):
             self._held_bytes += len(data)
         if self._held_bytes > BARREN_BYTES_MAX:
             if not self.busy:
-                self._transport.write(refusal(431, "the request headers are too large"))
+                self._transport.write(raw_error_response(431, "the request headers are too large"))
             self.close()
         self._pass_body()
 
@@ -115,7 +115,7 @@ class ApiConnection(Connection):
         """
         self._ended = True
         self._pass_body()
-        if self._asks_no_more and not self.busy:
+        if self._client_finished and not self.busy:
             self.close()
         return not self._switched
 
@@ -239,7 +239,7 @@ class ApiConnection(Connection):
         finally:
             self._rest()
         self._between = True
-        if self._asks_no_more and not self._closing:
+        if self._client_finished and not self._closing:
             self.close()
         elif not self._closing:
             self._arm(limits.IDLE_TIMEOUT_S if web_response.keep_alive else limits.BODY_TIMEOUT_S)
@@ -317,7 +317,7 @@ class ApiConnection(Connection):
         return web_response
 
     @property
-    def _asks_no_more(self) -> bool:
+    def _client_finished(self) -> bool:
         """True if the client has half-closed and none of its requests is queued."""
         follows = self._queued and (self._content is None or self._content.is_eof())
         return self._ended and not follows and not self._handing_over
@@ -327,7 +327,7 @@ class ApiConnection(Connection):
 
         That is the case if either side requests it, or if the unread body is too large to drain.
         """
-        if self._asks_no_more or self._server.draining or not request.keep_alive:
+        if self._client_finished or self._server.draining or not request.keep_alive:
             return True
         is_large = (request.body.length or 0) > limits.BODY_DRAIN_BYTES_MAX
         return not web_request.content.is_eof() and (self._continue_wanted or is_large)

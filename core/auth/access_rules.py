@@ -46,7 +46,7 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
         left -= len(path)
         if left < 0:
             return False
-        if pattern.fits(path):
+        if pattern.matches(path):
             return True
     return False
 
@@ -78,7 +78,7 @@ class PathPattern:
                 bit <<= 1
         self._end = bit
 
-    def fits(self, path: str) -> bool:
+    def matches(self, path: str) -> bool:
         """Return True if the pattern matches the entire path."""
         across, repeated = self._across, self._across | self._within
         live = 1 | (across & 1) << 1

@@ -27,7 +27,7 @@ class IdentityAddress(NamedTuple):
     trust: Trust | None
 
 
-def identity_place(installation: Installation, config: Config) -> IdentityAddress:
+def locate_identity_service(installation: Installation, config: Config) -> IdentityAddress:
     """Return the address of the identity service for this node."""
     if config.cluster_listen is None or config.database:
         return IdentityAddress(True, installation.api_socket, None)

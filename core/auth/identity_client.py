@@ -37,7 +37,7 @@ ABSENT_FRESH_US = 1_000_000
 FORGET_EVERY_US = 600_000_000
 
 
-class _Known(NamedTuple):
+class _CachedKey(NamedTuple):
     key: wire.KeyReply | None
     asked_us: int
 
@@ -58,7 +58,7 @@ class IdentityLink:
         self._link = Link(env, address, cluster_key, trust=trust)
         self.revoked = RevocationList()
         self._authenticator = Authenticator(env, keyring, self.revoked)
-        self._keys: dict[str, _Known] = {}
+        self._keys: dict[str, _CachedKey] = {}
         self._rules: dict[str, tuple[AccessRule, ...]] = {}
         self._projects: dict[str, wire.ProjectReply] = {}
         self._keyring = keyring
@@ -116,7 +116,7 @@ class IdentityLink:
         if cached is not None and self._fresh(cached):
             return cached.key
         try:
-            frame_status, head = await self._ask(wire.ACCESS_KEY, wire.KeyCall(access, token))
+            frame_status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
         except Unavailable:
             if cached is not None and cached.key and not self._withdrawn(cached.key):
                 return cached.key
@@ -126,10 +126,10 @@ class IdentityLink:
             key = msgspec.msgpack.decode(head, type=wire.KeyReply)
         if len(self._keys) >= KEYS_MAX:
             self._keys.clear()
-        self._keys[name] = _Known(key, self._env.wall_us())
+        self._keys[name] = _CachedKey(key, self._env.wall_us())
         return key
 
-    def _fresh(self, cached: _Known) -> bool:
+    def _fresh(self, cached: _CachedKey) -> bool:
         age_us = abs(self._env.wall_us() - cached.asked_us)
         if cached.key is None:
             return age_us < ABSENT_FRESH_US
@@ -159,7 +159,7 @@ class IdentityLink:
         """
         rules = self._rules.get(credential)
         if rules is None:
-            status, head = await self._ask(wire.ACCESS_RULES, wire.RulesCall(credential))
+            status, head = await self._call(wire.ACCESS_RULES, wire.RulesCall(credential))
             if status != wire.OK:
                 raise Refused("NotCovered", "the application credential is not known")
             reply = msgspec.msgpack.decode(head, type=wire.RulesReply)
@@ -189,7 +189,7 @@ class IdentityLink:
         cached = self._projects.get(project_id)
         if cached is not None:
             return cached
-        status, head = await self._ask(wire.PROJECT, wire.ProjectCall(project_id))
+        status, head = await self._call(wire.PROJECT, wire.ProjectCall(project_id))
         if status != wire.OK:
             return wire.ProjectReply("")
         reply = msgspec.msgpack.decode(head, type=wire.ProjectReply)
@@ -208,7 +208,7 @@ class IdentityLink:
         Raises:
             Unavailable: The identity service is unreachable.
         """
-        _, head = await self._ask(wire.PEOPLE, wire.PeopleCall(principals))
+        _, head = await self._call(wire.PEOPLE, wire.PeopleCall(principals))
         return msgspec.msgpack.decode(head, type=wire.PeopleReply).ids
 
     async def login(self, user: str, key: str, source: str = "") -> wire.LoginReply | None:
@@ -219,12 +219,12 @@ class IdentityLink:
         Raises:
             Unavailable: The identity service is unreachable.
         """
-        frame_status, head = await self._ask(wire.LOGIN, wire.LoginCall(user, key, source))
+        frame_status, head = await self._call(wire.LOGIN, wire.LoginCall(user, key, source))
         if frame_status != wire.OK:
             return None
         return msgspec.msgpack.decode(head, type=wire.LoginReply)
 
-    async def _ask(self, operation: int, call: msgspec.Struct) -> tuple[int, bytes]:
+    async def _call(self, operation: int, call: msgspec.Struct) -> tuple[int, bytes]:
         try:
             async with asyncio.timeout(ASK_TIMEOUT_S):
                 if not self._link.up:
@@ -257,4 +257,4 @@ class IdentityLink:
         now_us = self._env.wall_us()
         if now_us - self._forgot_us > FORGET_EVERY_US:
             self._forgot_us = now_us
-            self.revoked.forget_before(now_us - wire.REVOCATION_KEPT_US)
+            self.revoked.purge_before(now_us - wire.REVOCATION_KEPT_US)

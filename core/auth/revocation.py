@@ -113,6 +113,6 @@ class RevocationList:
         """Return True if an access key's permissions changed after it was looked up."""
         return self._until.get((ACCOUNT, identity.project_id), -1) >= identity.issued_us
 
-    def forget_before(self, us: int) -> None:
+    def purge_before(self, us: int) -> None:
         """Drop events older than `us`, which affect only expired tokens."""
         self._until = {mark: until for mark, until in self._until.items() if until >= us}

@@ -87,7 +87,7 @@ class Admission(Generic[V]):
         self._count += 1
         if len(self._held[connection.origin]) <= self._most - self._count:
             return True
-        leaving = self._making_way(connection, now)
+        leaving = self._select_evictions(connection, now)
         for other in leaving:
             self.discard(other)
             other.abort()
@@ -102,7 +102,7 @@ class Admission(Generic[V]):
             if not connections:
                 del self._held[connection.origin]
 
-    def _making_way(self, newcomer: V, now: float) -> list[V]:
+    def _select_evictions(self, newcomer: V, now: float) -> list[V]:
         newcomer_count = len(self._held[newcomer.origin])
         if now < self._vain_until and newcomer_count >= self._vain_held:
             return []

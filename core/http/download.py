@@ -16,7 +16,7 @@ from urllib.parse import urljoin
 
 from core.errors import Unavailable
 from core.http.external_client import GuardedClient, chunks_of
-from core.http.ssrf import ParsedUrl, place, refused
+from core.http.ssrf import ParsedUrl, parse_url, refused
 from core.limits import BODY_BYTES_PER_S_MIN, BODY_GRACE_S
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -44,7 +44,7 @@ class Fetcher:
             Refused: With code BadUrl, if a URL is invalid or not allowed.
             Unavailable: The server is unreachable or returns an unusable response.
         """
-        where = place(url)
+        where = parse_url(url)
         for _ in range(REDIRECT_COUNT_MAX + 1):
             async with self._outside.ask("GET", where, {}) as response:
                 if response.status in REDIRECTS:
@@ -75,7 +75,7 @@ async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 def _next(where: ParsedUrl, location: str) -> ParsedUrl:
     base = f"{where.scheme}://{where.authority}{where.target}"
     try:
-        following = place(urljoin(base, location))
+        following = parse_url(urljoin(base, location))
     except ValueError:
         raise refused("a redirect leads nowhere") from None
     if where.tls and not following.tls:

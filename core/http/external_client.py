@@ -37,7 +37,7 @@ HEADERS = {"User-Agent": "ringstack", "Accept-Encoding": "identity"}
 
 
 @contextlib.asynccontextmanager
-async def _asked(
+async def _request(
     method: str, url: str, headers: Mapping[str, str], body: bytes | None, **options: Any
 ) -> AsyncIterator[ClientResponse]:
     """Send one request on a new connection, using `url` without re-encoding it.
@@ -153,7 +153,7 @@ class ExternalClient:
             async with (
                 Span(f"{method} {path.partition('?')[0]}", self._base or "outside"),
                 asyncio.timeout(timeout_s),
-                _asked(method, url, headers, body, proxy=proxy) as response,
+                _request(method, url, headers, body, proxy=proxy) as response,
             ):
                 async for piece in chunks_of(response):
                     received += piece
@@ -189,7 +189,7 @@ class GuardedClient:
             for address in (*others, last):
                 url = f"{where.scheme}://{where._replace(host=address).authority}{where.target}"
                 try:
-                    pending_request = _asked(method, url, headers, body, server_hostname=name)
+                    pending_request = _request(method, url, headers, body, server_hostname=name)
                     # Limit the total time, since headers may trickle in or follow endless interim
                     # responses.
                     with _as_unavailable():

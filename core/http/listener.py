@@ -87,7 +87,7 @@ class Connection(asyncio.Protocol, ABC):
         self._transport.set_write_buffer_limits(high=1 << 20)
         self._arm(limits.HEADER_TIMEOUT_S)
         if not self._server.admit(self):
-            self._transport.write(refusal(503, "too many connections"))
+            self._transport.write(raw_error_response(503, "too many connections"))
             self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -309,7 +309,7 @@ def reason(status: int) -> bytes:
     return REASONS.get(status, "Status").encode()
 
 
-def refusal(status: int, message: str) -> bytes:
+def raw_error_response(status: int, message: str) -> bytes:
     """Return a connection-closing HTTP error for a request that reaches no handler."""
     text = f"{message}\n".encode("ascii", "replace")
     return (

@@ -38,8 +38,8 @@ from core.http.listener import (
     ascii_request_line,
     close_body,
     fault_of_framing,
+    raw_error_response,
     reason,
-    refusal,
     report_failure,
 )
 from core.http.message import (
@@ -475,7 +475,7 @@ class HttpConnection(Connection):
             self._queue.clear()
             return
         if self._transport is not None and not self._closing:
-            self._transport.write(refusal(status, message))
+            self._transport.write(raw_error_response(status, message))
         self._linger()
 
     def _linger(self) -> None:

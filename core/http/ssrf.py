@@ -49,7 +49,7 @@ class ParsedUrl(NamedTuple):
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
 
-def place(url: str) -> ParsedUrl:
+def parse_url(url: str) -> ParsedUrl:
     """Parse and validate an HTTP or HTTPS URL, or raise Refused("BadUrl")."""
     if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
         raise refused("the URL is too long, or holds characters that must be escaped")

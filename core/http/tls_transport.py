@@ -54,7 +54,7 @@ class TlsTransport(asyncio.Transport):
         try:
             for record in self._records(data):
                 self._coming.write(record)
-                pieces.append(self._said())
+                pieces.append(self._read_record())
         finally:
             self._flush()
         return b"".join(pieces)
@@ -70,7 +70,7 @@ class TlsTransport(asyncio.Transport):
             view = view[end:]
         self._rest = bytes(view)
 
-    def _said(self) -> bytes:
+    def _read_record(self) -> bytes:
         """Process one record and return its plaintext, if any."""
         try:
             if self._ready:

@@ -103,7 +103,7 @@ class JobHandler(NamedTuple, Generic[S]):
     on_failure: Callable[[S, Connection, Row, str], Awaitable[None]] | None = None
 
 
-class _Held(NamedTuple):
+class _HeldJob(NamedTuple):
     """A job that this process holds, and the timeout that ends it unless renewed."""
 
     row: Row
@@ -135,13 +135,13 @@ class Worker(Generic[S]):
         self._owner = f"{service.node}/{service.new_id()}"[:64]
         self._tasks: set[asyncio.Task[None]] = set()
         self._at_work: dict[str, str] = {}  # Parties of the running jobs, by job ID.
-        self._held: dict[str, _Held] = {}
+        self._held: dict[str, _HeldJob] = {}
         self._tidied_us = 0
 
     async def run_for_ever(self) -> None:
         """Take over the previous process's jobs, then run jobs until cancelled."""
         has_taken_over = False
-        renewing = asyncio.create_task(self._renew_for_ever())
+        renewing = asyncio.create_task(self._renew_forever())
         try:
             while True:
                 try:
@@ -207,7 +207,7 @@ class Worker(Generic[S]):
             now_us = self._service.now_us()
             return await self._queue.ready(db, now_us, self._at_work, self._handlers) > 0
 
-    async def _renew_for_ever(self) -> None:
+    async def _renew_forever(self) -> None:
         while True:
             await asyncio.sleep(RENEW_EVERY_S)
             if not self._held:
@@ -245,12 +245,12 @@ class Worker(Generic[S]):
             AttemptLost: The lease was lost or could not be renewed.
         """
         lease = asyncio.timeout_at(began_s + HOLD_S)
-        held_job = _Held(row, lease)
+        held_job = _HeldJob(row, lease)
         try:
             async with lease:
                 self._held[row["id"]] = held_job
                 attempt = Attempt(self._service.database, self._queue, row)
-                fenced = not self._service.env.quirk("attempt-not-fenced")
+                fenced = not self._service.env.mutant_enabled("attempt-not-fenced")
                 with current(attempt) if fenced else contextlib.nullcontext():
                     yield
         except TimeoutError:

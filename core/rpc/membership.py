@@ -127,7 +127,7 @@ class _Document(msgspec.Struct, frozen=True):
     signature: bytes
 
 
-class _Told(msgspec.Struct, frozen=True):
+class _RawDocument(msgspec.Struct, frozen=True):
     roster: msgspec.Raw
 
 
@@ -138,7 +138,7 @@ def signed_bytes(roster: Membership) -> bytes:
 
 def signed_payload(data: bytes | memoryview) -> bytes:
     """Return the signed bytes of a membership file, including any unknown fields."""
-    document = msgspec.json.decode(data, type=_Told)
+    document = msgspec.json.decode(data, type=_RawDocument)
     return PREFIX + msgspec.json.format(bytes(document.roster), indent=-1)
 
 

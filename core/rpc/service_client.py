@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from core.api.client import TIMEOUT_S, Reply
-from core.auth.identity_address import identity_place
+from core.auth.identity_address import locate_identity_service
 from core.env import Env
 from core.errors import Unavailable
 from core.installation import Installation
@@ -42,7 +42,7 @@ class ServiceLink:
     @classmethod
     def to_api(cls, env: Env, installation: Installation) -> ServiceLink:
         """Return a client for the API process of this machine's cloud."""
-        endpoint = identity_place(installation, installation.config())
+        endpoint = locate_identity_service(installation, installation.config())
         key = installation.secrets().cluster_key
         return cls(env, endpoint.address, key, trust=endpoint.trust)
 
@@ -76,10 +76,12 @@ class ServiceLink:
             async with asyncio.timeout(timeout_s):
                 if not self._link.up and not await self._link.wait_up(CONNECT_S):
                     raise Unavailable("NoAnswer", f"{self._name} cannot be reached")
-                reply_head, body = await self._ask(head, data)
+                reply_head, body = await self._round_trip(head, data)
                 pieces, rest = [body], reply_head.rest
                 while rest:
-                    more, body = await self._ask(wire.CallHead("", "", (), self._host, rest=rest))
+                    more, body = await self._round_trip(
+                        wire.CallHead("", "", (), self._host, rest=rest)
+                    )
                     pieces.append(body)
                     rest = more.rest
         except TimeoutError:
@@ -87,7 +89,9 @@ class ServiceLink:
         names = {name.lower(): value for name, value in reply_head.headers}
         return Reply(reply_head.status, names, b"".join(pieces))
 
-    async def _ask(self, head: wire.CallHead, data: bytes = b"") -> tuple[wire.ReplyHead, bytes]:
+    async def _round_trip(
+        self, head: wire.CallHead, data: bytes = b""
+    ) -> tuple[wire.ReplyHead, bytes]:
         """Send one frame and return the reply's head and body, or raise Unavailable."""
         frame = await self._link.ask(self._operation, 0, wire.encode(head), data)
         if frame.status != wire.OK:

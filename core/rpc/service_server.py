@@ -61,7 +61,7 @@ class ServiceCalls:
             return
         try:
             response = await self._handler(request)
-            body = await whole(response)
+            body = await read_response_body(response)
         except RingstackError as error:
             log.warning("%s %s was cut short: %s", request.method, request.path, error.message)
             connection.reply(frame, wire.FAILED)
@@ -121,7 +121,7 @@ def caller_of(request: Request) -> Identity | None:
     return identity
 
 
-async def whole(response: Response) -> bytes:
+async def read_response_body(response: Response) -> bytes:
     """Return the complete response body as bytes."""
     if isinstance(response.body, bytes):
         pieces = [response.body]

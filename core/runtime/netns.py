@@ -30,7 +30,7 @@ def host_namespace(installation: Installation) -> str:
     return f"rs-{digest[:DIGITS]}"
 
 
-def named(prefix: str) -> list[str]:
+def list_namespaces(prefix: str) -> list[str]:
     """Return the existing namespaces that are named `prefix` or `prefix-*`."""
     if not NAMED.is_dir():
         return []

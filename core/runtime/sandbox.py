@@ -49,7 +49,7 @@ class Outcome(NamedTuple):
     output: str
 
 
-def found(tool: str) -> str:
+def find_tool(tool: str) -> str:
     """Return the path of a system command, or raise NotFound("NoTool")."""
     path = shutil.which(tool, path=KEPT["PATH"])
     if path is None:
@@ -63,7 +63,7 @@ NAMESPACES = ("--net", "--ipc", "--pid", "--fork", "--kill-child")
 @functools.cache
 def walls(*, root: bool) -> tuple[str, ...]:
     """Return the `unshare` command prefix, or () if the kernel denies namespaces."""
-    command = (found("unshare"), *(() if root else ("--user",)), *NAMESPACES)
+    command = (find_tool("unshare"), *(() if root else ("--user",)), *NAMESPACES)
     tried = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - no shell is the point
     return command if tried == 0 else ()
 
@@ -71,7 +71,7 @@ def walls(*, root: bool) -> tuple[str, ...]:
 def cage(bounds: Bounds, *, root: bool) -> list[str]:
     """Return the command prefix that runs a command in the sandbox."""
     limits = [
-        found("prlimit"),
+        find_tool("prlimit"),
         f"--as={bounds.memory_bytes}",
         f"--cpu={bounds.cpu_s}",
         f"--fsize={bounds.file_bytes}",
@@ -81,7 +81,12 @@ def cage(bounds: Bounds, *, root: bool) -> list[str]:
     ]
     if not root:
         return [*walls(root=root), *limits]
-    drop_privileges = [found("setpriv"), f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
+    drop_privileges = [
+        find_tool("setpriv"),
+        f"--reuid={NOBODY}",
+        f"--regid={NOBODY}",
+        "--clear-groups",
+    ]
     no_more = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
     return [*walls(root=root), *drop_privileges, *no_more, *limits]
 
@@ -95,7 +100,7 @@ async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> O
         NotFound: A required command is not installed (code "NoTool").
         Unavailable: The process cannot be started.
     """
-    full = [*cage(bounds, root=os.geteuid() == 0), found(command[0]), *command[1:]]
+    full = [*cage(bounds, root=os.geteuid() == 0), find_tool(command[0]), *command[1:]]
     try:
         process = await asyncio.create_subprocess_exec(
             *full,

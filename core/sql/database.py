@@ -170,7 +170,7 @@ class Database:
         """
         return self._clock.follow(wall_us) if self.sqlite else self._clock.now_us()
 
-    async def _hear_time(self, connection: AsyncConnection, first: str = "1") -> None:
+    async def _sync_clock(self, connection: AsyncConnection, first: str = "1") -> None:
         """Evaluate the SQL expression `first`, then set the clock to the server's time."""
         result = await connection.execute(sa.text(f"SELECT {first}, {SERVER_US}"))
         self._clock.set(int(result.one()[1]))
@@ -236,7 +236,7 @@ class Database:
             if not self.sqlite:
                 await connection.execution_options(isolation_level="REPEATABLE READ")
                 if self._clock.age_s() > CLOCK_OLD_S:
-                    await self._hear_time(connection)
+                    await self._sync_clock(connection)
             yield connection
 
     @contextlib.asynccontextmanager
@@ -269,7 +269,9 @@ class Database:
             try:
                 async with connection.begin():
                     if not self.sqlite:
-                        await self._hear_time(connection, f"pg_advisory_xact_lock({ADVISORY_LOCK})")
+                        await self._sync_clock(
+                            connection, f"pg_advisory_xact_lock({ADVISORY_LOCK})"
+                        )
                     if (guard := GUARD.get()) is not None:
                         await guard(connection)
                     yield connection

@@ -113,7 +113,7 @@ class Data:
     async def download(self, call: ApiRequest) -> ApiResponse:
         """Stream the image data or a range of it, or return 204 if there is no data."""
         async with self._library.database.read() as db:
-            image = await access.seen(call, db)
+            image = await access.find_visible_image(call, db)
         row = image.row
         deactivated = row["status"] == states.DEACTIVATED
         if deactivated and not access.is_admin(call):

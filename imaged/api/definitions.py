@@ -9,7 +9,7 @@ from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.api.metadefs import checked, object_shown, open_namespace
+from imaged.api.metadefs import checked, open_namespace, render_object
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
 from imaged.metadefs.schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
@@ -30,7 +30,7 @@ class Definitions:
             within = await open_namespace(call, db)
             return within, await metadefs_db.defined(db, within["id"], kind)
 
-    async def _shown(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
+    async def _get_definition(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
             return within, await metadefs_db.definition(db, within, kind, name)
@@ -86,24 +86,24 @@ class Objects(Definitions):
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the namespace's objects."""
         within, definitions = await self._listed(call, OBJECT)
-        objects = [object_shown(within["namespace"], row) for row in definitions]
+        objects = [render_object(within["namespace"], row) for row in definitions]
         return {"objects": objects, "schema": "v2/schemas/metadefs/objects"}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one object."""
-        within, row = await self._shown(call, OBJECT, call.variables["object_name"])
-        return object_shown(within["namespace"], row)
+        within, row = await self._get_definition(call, OBJECT, call.variables["object_name"])
+        return render_object(within["namespace"], row)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an object."""
         within, row = await self._made(call, OBJECT, checked(call, CHECK_OBJECT))
-        return object_shown(within["namespace"], row)
+        return render_object(within["namespace"], row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
         body = checked(call, CHECK_OBJECT)
         within, row = await self._remade(call, OBJECT, call.variables["object_name"], body)
-        return object_shown(within["namespace"], row)
+        return render_object(within["namespace"], row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an object."""
@@ -151,7 +151,7 @@ class Properties(Definitions):
                     f" '{prefix}'.",
                 )
             name = name.removeprefix(prefix)
-        _, row = await self._shown(call, PROPERTY, name)
+        _, row = await self._get_definition(call, PROPERTY, name)
         return {"name": row["name"], **row["body"]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -211,7 +211,7 @@ class MetadefTags(Definitions):
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one tag."""
-        return _tag((await self._shown(call, TAG, call.variables["tag_name"]))[1])
+        return _tag((await self._get_definition(call, TAG, call.variables["tag_name"]))[1])
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a tag."""

@@ -39,18 +39,18 @@ class Images:
             Route("POST", f"{image_path}/actions/reactivate", "reactivate", self.reactivate, 204),
         ]
 
-    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return view.image(row, self._library.settings.property_protection, call.identity.roles)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Return a page of the images visible to the caller."""
         call.allow(None, {"project_id": call.identity.project_id})
-        list_query = listing.wanted(call.query)
+        list_query = listing.parse_list_query(call.query)
         page, shared = await images.listed(
             self._database, call.identity, list_query, everything=access.sees_everything(call)
         )
         visible_images = [
-            self._shown(call, row)
+            self._render(call, row)
             for row in page.rows
             if access.may(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
@@ -70,13 +70,13 @@ class Images:
             ("OpenStack-image-import-methods", ",".join(METHODS)),
             ("OpenStack-image-store-ids", STORE),
         )
-        return ApiResponse(self._shown(call, row), headers=headers)
+        return ApiResponse(self._render(call, row), headers=headers)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one image."""
         async with self._database.read() as db:
             image = await access.open_image(call, db)
-        return self._shown(call, image.row)
+        return self._render(call, image.row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an image with a JSON patch."""
@@ -84,7 +84,7 @@ class Images:
         async with self._database.write() as db:
             image = await access.open_image(call, db)
             row = await registry.change(db, self._library, call, image, changes)
-        return self._shown(call, row)
+        return self._render(call, row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an image. Its data is removed once no upload is in progress."""

@@ -18,7 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.errors import NotFound, Refused
-from core.http.ssrf import check_literal, place
+from core.http.ssrf import check_literal, parse_url
 from core.sql import rows
 from core.sql.rows import Row
 from imaged import access, job_queue, limits, locations, quota, states
@@ -62,7 +62,7 @@ class Imports:
         body = json_object(call)
         method, url = _method(body)
         async with self._database.read() as db:
-            image = await access.seen(call, db)
+            image = await access.find_visible_image(call, db)
         _check_start(image.row, method)
         access.allow(call, image, "copy_image" if method == COPY else None)
         _check_stores(body, method)
@@ -78,7 +78,7 @@ class Imports:
     def _check_url(self, url: str) -> None:
         settings = self._library.settings
         try:
-            check_literal(place(url), settings.networks(), settings.download_ports)
+            check_literal(parse_url(url), settings.networks(), settings.download_ports)
         except Refused as error:
             raise bad_request(
                 f"URI for web-download does not pass filtering: {url[:500]} ({error.message})"
@@ -124,7 +124,7 @@ class Imports:
         """
         async with self._database.read() as db:
             image = await access.open_image(call, db)
-        return locations.shown(await locations.with_boot_form(self._library, image.row))
+        return locations.render_locations(await locations.with_boot_form(self._library, image.row))
 
     async def add_location(self, call: ApiRequest) -> ApiResponse:
         """Set an image's data to a frozen volume without copying it.
@@ -172,7 +172,10 @@ class Imports:
             state = locations.form_of(row, again=True)
             if state == states.WANTED:
                 await locations.want_boot_form(db, self._library, row)
-        return {"boot_form": state, "locations": locations.shown({**row, "boot_form": state})}
+        return {
+            "boot_form": state,
+            "locations": locations.render_locations({**row, "boot_form": state}),
+        }
 
     async def leave(self, call: ApiRequest) -> None:
         """Reject removing an image from a store, because there is only one store."""
@@ -245,7 +248,7 @@ def _ours(call: ApiRequest, body: dict[str, Any]) -> Location:
         raise bad_request(
             f"Locations of the scheme '{scheme[:20]}' are not stored here; only {SCHEME} is."
         )
-    if not call.may("service_api"):
+    if not call.is_allowed("service_api"):
         raise forbidden("Only services may name a volume as a location.")
     return location
 

@@ -42,7 +42,7 @@ class Members:
         ]
 
     async def _open(self, call: ApiRequest, db: Connection) -> VisibleImage:
-        image = await access.seen(call, db)
+        image = await access.find_visible_image(call, db)
         if image.row["visibility"] != "shared":
             raise forbidden("Only shared images have members.")
         access.allow(call, image)

@@ -51,46 +51,46 @@ async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None =
     """Return the namespace in the path after enforcing a rule; raise Fault 403 or 404."""
     call.absence_is_open = True
     row = await metadefs_db.namespace(db, call.variables["namespace"])
-    if not call.may("get_metadef_namespace", about(row)):
+    if not call.is_allowed("get_metadef_namespace", about(row)):
         raise metadefs_db.no_namespace(row["namespace"])
     name = rule or call.route.rule
-    if not call.may(name, about(row)):
+    if not call.is_allowed(name, about(row)):
         raise forbidden(f"You are not authorized to complete {name} action.")
     call.allow(name, about(row))
     return row
 
 
-def namespace_shown(row: Row) -> dict[str, Any]:
+def render_namespace(row: Row) -> dict[str, Any]:
     """Return the API representation of a namespace, without its contents."""
     attributes = {name: row[name] for name in COLUMNS if row[name] is not None}
     return {
         **attributes,
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
         "self": f"/v2/metadefs/namespaces/{row['namespace']}",
         "schema": "/v2/schemas/metadefs/namespace",
     }
 
 
-def association_shown(row: Row) -> dict[str, Any]:
+def render_association(row: Row) -> dict[str, Any]:
     """Return the API representation of a resource type association."""
     attributes = {name: row[name] for name in ("name", "prefix", "properties_target")}
     return {
         **{name: value for name, value in attributes.items() if value is not None},
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
     }
 
 
-def object_shown(namespace: str, row: Row) -> dict[str, Any]:
+def render_object(namespace: str, row: Row) -> dict[str, Any]:
     """Return the API representation of a metadata object."""
     return {
         "name": row["name"],
         "required": [],
         "properties": {},
         **row["body"],
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
         "self": f"/v2/metadefs/namespaces/{namespace}/objects/{row['name']}",
         "schema": "/v2/schemas/metadefs/object",
     }
@@ -131,7 +131,7 @@ class Namespaces:
             visible_rows = [
                 row
                 for row in await metadefs_db.namespaces(db)
-                if call.may("get_metadef_namespace", about(row))
+                if call.is_allowed("get_metadef_namespace", about(row))
                 and visibility in {None, "", row["visibility"]}
             ]
             applied = {
@@ -155,9 +155,9 @@ class Namespaces:
         )
         items = []
         for row in page.rows:
-            types = [association_shown(association) for association in applied[row["id"]]]
+            types = [render_association(association) for association in applied[row["id"]]]
             extra = {"resource_type_associations": types} if types else {}
-            items.append({**namespace_shown(row), **extra})
+            items.append({**render_namespace(row), **extra})
         return _page(call, items, page.next)
 
     async def create(self, call: ApiRequest) -> ApiResponse:
@@ -168,7 +168,7 @@ class Namespaces:
             row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
         response_body = {
-            **namespace_shown(row),
+            **render_namespace(row),
             **{name: body[name] for name in parts if name in body},
         }
         return ApiResponse(response_body, headers=(("Location", response_body["self"]),))
@@ -196,10 +196,10 @@ class Namespaces:
             )
             or ""
         )
-        body = namespace_shown(row)
+        body = render_namespace(row)
         if objects:
             body["objects"] = [
-                _prefixed(object_shown(row["namespace"], object_row), prefix)
+                _prefixed(render_object(row["namespace"], object_row), prefix)
                 for object_row in objects
             ]
         if properties:
@@ -208,7 +208,7 @@ class Namespaces:
             }
         if types:
             body["resource_type_associations"] = [
-                association_shown(association) for association in types
+                render_association(association) for association in types
             ]
         if tags:
             body["tags"] = [{"name": tag["name"]} for tag in tags]
@@ -229,7 +229,7 @@ class Namespaces:
                 "updated_us": self._library.now_us(),
             }
             await metadefs_db.update_namespace(db, row, changes)
-        return namespace_shown({**row, **changes})
+        return render_namespace({**row, **changes})
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a namespace and its contents."""
@@ -246,7 +246,7 @@ class Namespaces:
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
             names = await metadefs_db.resource_types(db)
-        moment = times.shown(0)
+        moment = times.format_time(0)
         return {
             "resource_types": [
                 {"name": name, "created_at": moment, "updated_at": moment} for name in names
@@ -260,7 +260,7 @@ class Namespaces:
             association_rows = await metadefs_db.associations(db, row["id"])
         return {
             "resource_type_associations": [
-                association_shown(association) for association in association_rows
+                render_association(association) for association in association_rows
             ]
         }
 
@@ -273,7 +273,7 @@ class Namespaces:
                 self._library.new_id(), row, body, self._library.now_us()
             )
             await metadefs_db.associate(db, row, association)
-        return association_shown(association)
+        return render_association(association)
 
     async def dissociate(self, call: ApiRequest) -> None:
         """Remove a namespace's association with a resource type."""

@@ -13,7 +13,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.errors import Refused
-from core.http.ssrf import check_literal, place
+from core.http.ssrf import check_literal, parse_url
 from core.sql import rows
 from imaged import access, job_queue, limits, listing, quota
 from imaged.api import view
@@ -111,7 +111,7 @@ class Tasks:
         split(dict(task_input["image_properties"]))
         settings, url = self._library.settings, str(task_input["import_from"])
         try:
-            check_literal(place(url), settings.networks(), settings.download_ports)
+            check_literal(parse_url(url), settings.networks(), settings.download_ports)
         except Refused as error:
             raise bad_request(
                 f"URI for legacy import task does not pass filtering: {url[:500]} ({error.message})"

@@ -42,8 +42,8 @@ def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> 
     body |= {name: row[name] if is_readable or name == "size" else None for name in CONTENT}
     image_path = f"/v2/images/{row['id']}"
     body |= {
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
         "self": image_path,
         "file": f"{image_path}/file",
         "schema": "/v2/schemas/image",
@@ -59,8 +59,8 @@ def member(row: Row) -> dict[str, Any]:
         "member_id": row["member_id"],
         "image_id": row["image_id"],
         "status": row["status"],
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
         "schema": "/v2/schemas/member",
     }
 
@@ -72,13 +72,13 @@ def task_stub(row: Row) -> dict[str, Any]:
         "type": row["type"],
         "status": row["status"],
         "owner": row["owner"],
-        "created_at": times.shown(row["created_us"]),
-        "updated_at": times.shown(row["updated_us"]),
+        "created_at": times.format_time(row["created_us"]),
+        "updated_at": times.format_time(row["updated_us"]),
         "self": f"/v2/tasks/{row['id']}",
         "schema": "/v2/schemas/task",
     }
     if row["expires_us"] is not None:
-        body["expires_at"] = times.shown(row["expires_us"])
+        body["expires_at"] = times.format_time(row["expires_us"])
     return body
 
 

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from core.api.fault import Fault, conflict
 from core.auth.identity import Identity
-from core.cooperative_yield import give_way
+from core.cooperative_yield import yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database, changed, happened
 from core.sql.rows import Row
@@ -87,7 +87,7 @@ async def find(
     return VisibleImage(row, shared)
 
 
-async def named(
+async def find_by_name(
     db: Connection, identity: Identity, name: str, *, everything: bool
 ) -> list[VisibleImage]:
     """Return up to two images with this name from the caller's default listing."""
@@ -183,7 +183,7 @@ async def _every(database: Database, statement: sa.Select[Any]) -> AsyncIterator
         if len(batch) < READ_AT_ONCE:
             return
         last = batch[-1]["id"]
-        await give_way()
+        await yield_to_others()
 
 
 async def owned(db: Connection, project_id: str) -> list[Row]:
@@ -216,7 +216,7 @@ async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
         changed(db, "image", row["id"])
     changes["updated_us"] = now_us
     await rows.update(db, TABLE, row["id"], changes)
-    _tell(db, row, changes.get("status") or row["status"])
+    _record_status_event(db, row, changes.get("status") or row["status"])
     return {**row, **changes}
 
 
@@ -232,11 +232,11 @@ async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -
     same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
     if not await rows.update_where(db, TABLE, changes, *same):
         raise conflict(f"Image {row['id']} has changed meanwhile.")
-    _tell(db, row, to)
+    _record_status_event(db, row, to)
     return {**row, **changes}
 
 
-def _tell(db: Connection, row: Row, to: str) -> None:
+def _record_status_event(db: Connection, row: Row, to: str) -> None:
     if to == row["status"]:
         return
     if to == states.DELETED:

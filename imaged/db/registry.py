@@ -49,7 +49,7 @@ async def create(
 
 def _allow_creation(context: RequestContext, row: Row) -> None:
     target = visibility.target(row, context.identity, member=False)
-    if not context.may("add_image", target):
+    if not context.is_allowed("add_image", target):
         if row["owner"] != context.identity.project_id:
             raise forbidden(f"You are not permitted to create images owned by '{row['owner']}'")
         raise forbidden("You are not authorized to complete add_image action.")

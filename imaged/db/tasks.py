@@ -74,6 +74,6 @@ async def finish(
     await rows.update(db, TABLE, task_id, changes)
 
 
-async def forget_expired(db: Connection, now_us: int) -> int:
+async def delete_expired(db: Connection, now_us: int) -> int:
     """Delete expired tasks and return their number."""
     return await rows.delete(db, TABLE, TABLE.c.expires_us < now_us)

@@ -66,7 +66,9 @@ def _tooled(head: bytes, size: int) -> Generator[Need, bytes, list[Parser]]:
     return parsers
 
 
-def refusal(disk_format: str | None, container_format: str | None, finding: Finding) -> str | None:
+def rejection_reason(
+    disk_format: str | None, container_format: str | None, finding: Finding
+) -> str | None:
     """Return why the detected content is unacceptable as declared, or None."""
     if container_format in OPAQUE:
         return None

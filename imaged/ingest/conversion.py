@@ -13,7 +13,7 @@ from core.runtime import sandbox
 from core.sql.fair_lock import FairLock
 from core.sql.rows import Row
 from imaged.content import Contents, data_runs, raw_volume, rounded
-from imaged.formats.detect import CONVERTED, refusal
+from imaged.formats.detect import CONVERTED, rejection_reason
 from imaged.ingest.format_check import screen
 from imaged.ingest.scratch import ScratchFile, free_bytes
 from imaged.service import Service
@@ -29,7 +29,7 @@ SECONDS_MIN, BYTES_A_SECOND = 120.0, 16 << 20
 def installed() -> bool:
     """Return True if qemu-img is installed."""
     try:
-        sandbox.found(TOOL)
+        sandbox.find_tool(TOOL)
     except NotFound:
         return False
     return True
@@ -73,7 +73,7 @@ class Converter:
             finding = await screen(disk, row["size"])
         finally:
             await disk.close()
-        reason = refusal(row["disk_format"], row["container_format"], finding)
+        reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None or finding.virtual_size is None:
             raise Refused("Hostile", reason or "the size of the disk inside is not known")
         needed = row["size"] + finding.virtual_size

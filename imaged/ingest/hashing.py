@@ -28,7 +28,7 @@ async def hash_contents(library: Service, job: Row) -> Finish:
     if row is None:
         raise images.absent(image_id)
     stored = await Contents(library).digest(row["volume_id"], row["size"])
-    mismatch = refusal(promised, stored.hash_value)
+    mismatch = hash_mismatch_message(promised, stored.hash_value)
 
     async def finish(db: Connection) -> None:
         now = await images.get(db, image_id)
@@ -68,7 +68,7 @@ def promised_of(location_tasks: list[Row]) -> str | None:
     return next((task["input"].get("validation_data") for task in location_tasks), None)
 
 
-def refusal(promised: str | None, actual: str) -> str:
+def hash_mismatch_message(promised: str | None, actual: str) -> str:
     """Return an error message if an expected hash does not match, otherwise ""."""
     if promised is None or promised == actual:
         return ""

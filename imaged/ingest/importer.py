@@ -20,7 +20,14 @@ from core.sql.rows import Row
 from imaged import job_queue, limits, quota, states
 from imaged.attributes import split
 from imaged.db import images, tasks
-from imaged.ingest.upload import EMPTY, Uploader, boot_form, columns, gone, stored_of
+from imaged.ingest.upload import (
+    EMPTY,
+    Uploader,
+    boot_form,
+    columns,
+    deleted_during_upload,
+    stored_of,
+)
 from imaged.service import STORE, Service
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
@@ -85,7 +92,9 @@ class Importer:
             row, now_us = await images.get(db, image_id), library.now_us()
             if row is None:
                 await job_queue.discard(db, library, image["volume_id"])
-                await tasks.finish(db, task_id, now_us, message=gone(image_id).message)
+                await tasks.finish(
+                    db, task_id, now_us, message=deleted_during_upload(image_id).message
+                )
                 return
             # The size starts to count now, and other images may have used up the quota.
             if "size" in content_columns:
@@ -117,7 +126,9 @@ class Importer:
             if fresh and row["status"] != states.QUEUED:
                 raise conflict(f"Image {image_id} has been given bytes meanwhile.")
             if not fresh:
-                await limits.check_room(db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)})
+                await limits.check_quota(
+                    db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)}
+                )
             volume = {"volume_id": self._library.new_volume_id()} if fresh else {}
             now_us = self._library.now_us()
             return await images.move(db, row, states.IMPORTING, now_us, **volume)

@@ -24,7 +24,7 @@ from core.sql.rows import Row
 from imaged import job_queue, limits, states
 from imaged.content import HASH_ALGORITHM, Contents, Stored
 from imaged.db import images
-from imaged.formats.detect import CONVERTED, bootable, refusal
+from imaged.formats.detect import CONVERTED, bootable, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.ingest.format_check import screen
 from imaged.service import Service
@@ -41,7 +41,7 @@ EMPTY: dict[str, Any] = {
 }
 
 
-def gone(image_id: str) -> Fault:
+def deleted_during_upload(image_id: str) -> Fault:
     """Return the 410 Fault for an image that was deleted during its upload."""
     return Fault(
         410,
@@ -121,14 +121,14 @@ class Uploader:
         except AttemptLost:
             async with database.read() as db:
                 if await images.get(db, image_id) is None:
-                    raise gone(image_id) from None
+                    raise deleted_during_upload(image_id) from None
             raise conflict(f"Image {image_id} gets its bytes from somebody else by now.") from None
 
     async def _end(self, claim: Claim, status: str, **changes: Any) -> None:
         async with self._library.database.write() as db:
             row = await images.get(db, claim.row["id"])
             if row is None:
-                raise gone(claim.row["id"])
+                raise deleted_during_upload(claim.row["id"])
             # The size starts to count now, and other images may have used up the quota.
             await limits.check_bytes(db, row, changes["size"])
             await images.change(db, row, self._library.now_us(), status=status, **changes)
@@ -143,7 +143,7 @@ class Uploader:
         try:
             stored = await self._contents.store(
                 row["volume_id"],
-                self._with_room(row, chunks, size_hint or 0),
+                self._enforce_quota(row, chunks, size_hint or 0),
                 size_hint=size_hint or 0,
                 size_max=self._library.settings.image_bytes_max,
             )
@@ -155,7 +155,7 @@ class Uploader:
             raise Fault(400, f"{size_hint} bytes were announced and {stored.size} came")
         return stored
 
-    async def _with_room(
+    async def _enforce_quota(
         self, row: Row, chunks: AsyncIterator[bytes], announced: int
     ) -> AsyncIterator[bytes]:
         """Yield the chunks, raising Fault 413 once they exceed the project's quota."""
@@ -183,7 +183,7 @@ class Uploader:
             finding = await screen(disk, size)
         finally:
             await disk.close()
-        reason = refusal(row["disk_format"], row["container_format"], finding)
+        reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None:
             log.warning("the bytes of image %s are refused: %s", row["id"], reason)
             raise Fault(415, reason)

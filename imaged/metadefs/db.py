@@ -102,7 +102,7 @@ async def defined(db: Connection, namespace_id: str, kind: str) -> list[Row]:
     )
 
 
-async def _named(db: Connection, namespace_id: str, kind: str, name: str) -> Row | None:
+async def _find_definition(db: Connection, namespace_id: str, kind: str, name: str) -> Row | None:
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id,
         DEFINITIONS.c.kind == kind,
@@ -113,7 +113,7 @@ async def _named(db: Connection, namespace_id: str, kind: str, name: str) -> Row
 
 async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
     """Return a definition by kind and name, or raise Fault 404."""
-    row = await _named(db, within["id"], kind, name)
+    row = await _find_definition(db, within["id"], kind, name)
     if row is None:
         raise Fault(
             404,
@@ -137,7 +137,7 @@ def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) 
 
 async def define(db: Connection, within: Row, row: Row) -> None:
     """Insert a definition, or raise Fault 409 if its name is in use."""
-    if await _named(db, within["id"], row["kind"], row["name"]) is not None:
+    if await _find_definition(db, within["id"], row["kind"], row["name"]) is not None:
         raise taken(within, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
 
@@ -152,7 +152,10 @@ def taken(within: Row, kind: str, name: str) -> Fault:
 async def redefine(db: Connection, within: Row, old: Row, body: Row, now_us: int) -> Row:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
-    if name != old["name"] and await _named(db, within["id"], old["kind"], name) is not None:
+    if (
+        name != old["name"]
+        and await _find_definition(db, within["id"], old["kind"], name) is not None
+    ):
         raise taken(within, old["kind"], name)
     changes = {
         "name": name,

@@ -16,7 +16,7 @@ from core.api.schema import (
     nullable,
     text,
 )
-from imaged.schemas import SHOWN, TEXT, TIME, Schema, collection, whole
+from imaged.schemas import SHOWN, TEXT, TIME, Schema, closed_schema, collection
 
 TYPES = ("array", "boolean", "integer", "number", "object", "string")
 COUNT: Schema = {"$ref": "#/definitions/positiveInteger"}
@@ -125,12 +125,12 @@ NAMESPACE: Schema = {
 def documents() -> dict[str, Schema]:
     """Return the metadata definition schemas by their path below `/v2/schemas`."""
     defined: dict[str, Any] = {"definitions": DEFINITIONS}
-    namespace = whole("namespace", NAMESPACE, required=["namespace"], **defined)
-    object_schema = whole("object", OBJECT, required=["name"], **defined)
-    attribute = whole("property", PROPERTY, required=["type", "title", "name"], **defined)
-    listed = whole("property", PROPERTY, required=["type", "title"], **defined)
-    tag = whole("tag", TAG, required=["name"])
-    association = whole("resource_type_association", ASSOCIATION, required=["name"])
+    namespace = closed_schema("namespace", NAMESPACE, required=["namespace"], **defined)
+    object_schema = closed_schema("object", OBJECT, required=["name"], **defined)
+    attribute = closed_schema("property", PROPERTY, required=["type", "title", "name"], **defined)
+    listed = closed_schema("property", PROPERTY, required=["type", "title"], **defined)
+    tag = closed_schema("tag", TAG, required=["name"])
+    association = closed_schema("resource_type_association", ASSOCIATION, required=["name"])
     return {
         "metadefs/namespace": namespace,
         "metadefs/namespaces": collection("namespaces", namespace),

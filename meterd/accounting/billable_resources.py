@@ -91,7 +91,7 @@ KINDS: Mapping[str, Kind] = {
 }
 
 
-async def held(
+async def billable_resources(
     db: Connection, kind: str, names: Collection[str] | None = None
 ) -> dict[str, Holding]:
     """Return billable resources of one type by ID, limited to `names` if given."""

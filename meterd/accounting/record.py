@@ -16,7 +16,7 @@ from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.sql.rows import Row
-from meterd.accounting.billable_resources import AT_ONCE, KINDS, Holding, held
+from meterd.accounting.billable_resources import AT_ONCE, KINDS, Holding, billable_resources
 from meterd.collection import periodic_lease
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
@@ -51,7 +51,7 @@ class Record:
     async def _write(
         self, db: Connection, kind: str, names: Collection[str], *, begins_now: bool = False
     ) -> None:
-        now = await held(db, kind, names)
+        now = await billable_resources(db, kind, names)
         now_us = self._service.now_us()
         same = (usage.c.kind == kind, usage.c.thing_id.in_(sorted(names)))
         usage_rows = await rows.fetch_all(db, sa.select(usage).where(*same))
@@ -107,7 +107,7 @@ class Record:
         count = 0
         for kind in KINDS:
             async with self._database.read() as db:
-                now = await held(db, kind)
+                now = await billable_resources(db, kind)
                 lasts = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
                 open_rows = {row["thing_id"]: row for row in await rows.fetch_all(db, lasts)}
             wrong = [

@@ -36,7 +36,9 @@ def decimal_text(value: Fraction) -> str:
         return f"{quotient.quantize(Decimal(1).scaleb(-PLACES)).normalize():f}"
 
 
-def shown(row: Row, start_us: int, end_us: int, price_table: Prices) -> Iterator[dict[str, Any]]:
+def render_charges(
+    row: Row, start_us: int, end_us: int, price_table: Prices
+) -> Iterator[dict[str, Any]]:
     """Yield a usage row's API representation once for each price in effect."""
     names = "kind", "name", "project_id", "project_name", "product", "quantity", "details"
     for charge in prices.charges(row, start_us, end_us, price_table):
@@ -73,7 +75,7 @@ class Usage:
             usage.c.id > (call.query.get("marker") or ""),
         ]
         project_id = call.query.get("project_id")
-        if project_id is None and not call.may(RULE, {"project_id": ""}):
+        if project_id is None and not call.is_allowed(RULE, {"project_id": ""}):
             project_id = call.identity.project_id
         call.allow(of={"project_id": project_id or ""})
         if project_id is not None:
@@ -92,7 +94,9 @@ class Usage:
             "end": instant_text(end_us),
             "currency": price_table.currency or None,
             "usage": [
-                charge for row in usage_rows for charge in shown(row, start_us, end_us, price_table)
+                charge
+                for row in usage_rows
+                for charge in render_charges(row, start_us, end_us, price_table)
             ],
             "next": usage_rows[-1]["id"] if len(usage_rows) == ROWS_MAX else None,
         }

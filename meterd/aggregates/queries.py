@@ -78,7 +78,7 @@ class Searched(msgspec.Struct):
     stop: int | None = None
 
 
-def _told_step(step: Step) -> float | str:
+def _step_for_json(step: Step) -> float | str:
     return step if isinstance(step, str) else step / SECOND_NS
 
 
@@ -94,7 +94,7 @@ async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> byte
     parts: list[bytes] = []
     check_length(sum(len(times) for _, times, _ in series))
     for step, times, values in series:
-        step_told = _told_step(step)
+        step_told = _step_for_json(step)
         for at in range(0, len(times), ROWS_AT_ONCE):
             batch = slice(at, at + ROWS_AT_ONCE)
             texts = np.datetime_as_string(times[batch].astype("datetime64[ns]"), unit="s")

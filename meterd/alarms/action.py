@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
-from core.http.ssrf import PORTS, Network, check_literal, literal, place
+from core.http.ssrf import PORTS, Network, check_literal, literal, parse_url
 from meterd.alarms.fault import not_built
 
 LOGS = frozenset({"log", "test"})
@@ -47,7 +47,7 @@ def inside(url: str) -> InternalAction | None:
         Refused: A `trust+` URL is not a stack resource signal.
     """
     with_trust = url.startswith(TRUST)
-    where = place(url.removeprefix(TRUST))
+    where = parse_url(url.removeprefix(TRUST))
     if _SIGNAL.fullmatch(where.target) and (with_trust or where.host == METADATA_HOST):
         return InternalAction(f"/orchestration{where.target}", by_right=False)
     if not with_trust:
@@ -77,7 +77,7 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
         raise not_built(f"{UNVERIFIED} is not built: certificates are always verified.")
     try:
         if inside(url) is None:
-            where = place(url)
+            where = parse_url(url)
             check_literal(where, allow, ports)
             is_open = where.port in PORTS.values() or where.port in ports
             if literal(where.host) is None and not is_open:
@@ -86,7 +86,7 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
         raise bad_request(f"Unsupported action {url[:80]}: {error.message}") from None
 
 
-def shown(url: str) -> str:
+def render_action(url: str) -> str:
     """Format an action as Aodh does: `log://` and `test://` lose their slashes."""
     scheme, _, rest = url.partition("://")
     return f"{scheme}:" if not rest and scheme in LOGS else url

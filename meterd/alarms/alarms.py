@@ -14,7 +14,7 @@ from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from meterd.alarms.action import shown as shown_action
+from meterd.alarms.action import render_action as shown_action
 from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, UNMEASURED
 from meterd.alarms.event_types import NEVER, unmatchable_reason
 from meterd.service import Service
@@ -64,14 +64,14 @@ def history_detail(row: Row) -> Row:
     }
 
 
-def shown(row: Row) -> Row:
+def render_alarm(row: Row) -> Row:
     """Return the API representation of an alarm."""
     body = history_detail(row)
     body[f"{row['type']}_rule"] = body.pop("rule")
     return body | {"evaluate_timestamp": time_text(row["evaluated_us"])}
 
 
-def shown_change(row: Row) -> Row:
+def render_change(row: Row) -> Row:
     """Return the API representation of a history entry."""
     columns = ("alarm_id", "type", "detail", "project_id", "user_id", "on_behalf_of", "severity")
     return {

@@ -8,7 +8,7 @@ from meterd.alarms.api.alarms import Alarms
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.api.queries import Queries
 from meterd.alarms.api.quotas import Quotas
-from meterd.alarms.fault import refusal
+from meterd.alarms.fault import error_response
 from meterd.service import Service
 
 PREFIX = "/alarming"
@@ -20,7 +20,7 @@ def routes_of(service: Service) -> list[Route]:
     return [route for handler in handlers for route in handler.routes()]
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Build the Alarming API application.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
@@ -32,5 +32,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.alarm_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal),
+        dialect=ApiConventions(error_response),
     )

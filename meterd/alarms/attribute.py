@@ -103,7 +103,7 @@ def choice(*values: str) -> Read:
     return read
 
 
-def several(read_one: Read, most: int) -> Read:
+def list_of(read_one: Read, most: int) -> Read:
     """Return a parser for a list of at most `most` items."""
 
     def read(name: str, value: Any) -> list[Any]:

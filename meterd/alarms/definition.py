@@ -15,9 +15,9 @@ from meterd.alarms.attribute import (
     choice,
     flag,
     integer,
+    list_of,
     number,
     parse_attributes,
-    several,
     text,
 )
 from meterd.alarms.fault import invalid
@@ -81,7 +81,7 @@ _MEASURED = {
 _NAME = Attribute(text(255, 1))
 THRESHOLDS = {
     RESOURCES: {**_MEASURED, "metric": _NAME, "resource_id": _NAME, "resource_type": _NAME},
-    BY_METRICS: {**_MEASURED, "metrics": Attribute(several(text(64, 1), METRICS_MAX))},
+    BY_METRICS: {**_MEASURED, "metrics": Attribute(list_of(text(64, 1), METRICS_MAX))},
     BY_RESOURCES: {
         **_MEASURED,
         "metric": _NAME,
@@ -127,7 +127,7 @@ def typed(value: str, kind: str) -> Any:
 
 _EVENT = {
     "event_type": Attribute(text(255), "*"),
-    "query": Attribute(several(condition, EVENT_CONDITIONS_MAX), []),
+    "query": Attribute(list_of(condition, EVENT_CONDITIONS_MAX), []),
 }
 
 
@@ -213,7 +213,7 @@ def as_it_is(name: str, value: Any) -> Any:
     return value
 
 
-_ACTION_LIST = Attribute(several(text(ACTION_CHARS_MAX, 1), ACTIONS_MAX), [])
+_ACTION_LIST = Attribute(list_of(text(ACTION_CHARS_MAX, 1), ACTIONS_MAX), [])
 ALARM_ATTRIBUTES = {
     "name": _NAME,
     "description": Attribute(text(1024), ""),
@@ -221,7 +221,7 @@ ALARM_ATTRIBUTES = {
     **dict.fromkeys(ACTIONS.values(), _ACTION_LIST),
     "repeat_actions": Attribute(flag, False),
     "type": Attribute(choice(*TYPES)),
-    "time_constraints": Attribute(several(constraint, CONSTRAINTS_MAX), []),
+    "time_constraints": Attribute(list_of(constraint, CONSTRAINTS_MAX), []),
     "project_id": Attribute(text(64), ""),
     "user_id": Attribute(text(64), ""),
     "state": Attribute(choice(*STATES), UNKNOWN),

@@ -157,7 +157,7 @@ class Evaluator:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
         try:
             if alarm["type"] in UNMEASURED:
-                await self._tell_in_vain(alarm)
+                await self._record_unmatchable(alarm)
             elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
                 rule_stats = [
@@ -170,7 +170,7 @@ class Evaluator:
         except Exception:
             log.exception("alarm %s", alarm["id"])
 
-    async def _tell_in_vain(self, alarm: Row) -> None:
+    async def _record_unmatchable(self, alarm: Row) -> None:
         """Record why an event or pool alarm can never fire, and stop evaluating it."""
         columns = {"state_reason": alarms.in_vain(alarm) or alarm["state_reason"], "due_us": None}
         same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]

@@ -13,7 +13,7 @@ from core.api.fault import JSON, Fault, bad_request
 from core.http.server import Response
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Render a Fault as an Aodh error response."""
     error_message = {
         "faultstring": fault.message,

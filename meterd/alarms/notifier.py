@@ -15,7 +15,7 @@ import msgspec
 
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.external_client import GuardedClient
-from core.http.ssrf import place
+from core.http.ssrf import parse_url
 from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.sql import rows
@@ -93,7 +93,7 @@ async def notify(service: Service, row: Row) -> Finish:
     for url in tuple(left):
         reason = ""
         try:
-            await _tell(service, row, url, payload)
+            await _deliver(service, row, url, payload)
         except Refused as error:  # A retry would fail in the same way.
             log.warning("alarm %s: an action is refused: %s", row["subject_id"], error.message)
             reason = NOT_ALLOWED if error.code == "BadUrl" else error.message
@@ -116,7 +116,7 @@ async def nothing(db: Connection) -> None:
     del db
 
 
-async def _given_up(service: Service, db: Connection, row: Row, reason: str) -> None:
+async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -> None:
     """Record the undelivered URLs in the history. The worker has logged the details."""
     del reason
     message = f"it was not reached, or did not take it, for {DEADLINE_S // 60} minutes"
@@ -125,7 +125,7 @@ async def _given_up(service: Service, db: Connection, row: Row, reason: str) -> 
         await alarms.record_failure(db, service, row["subject_id"], url, message)
 
 
-async def _tell(service: Service, row: Row, url: str, payload: Any) -> None:
+async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     """Notify one URL. Raises Refused if permanent failure, Unavailable if temporary."""
     if url.partition(":")[0].lower() in action.LOGS:
         names = ("alarm_id", "severity", "previous", "current", "reason")
@@ -174,7 +174,7 @@ async def post(service: Service, url: str, payload: Any, request_id: str) -> int
         Refused: The URL is not allowed.
         Unavailable: The webhook is unreachable.
     """
-    where, body = place(url), msgspec.json.encode(payload)
+    where, body = parse_url(url), msgspec.json.encode(payload)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
     webhooks = file_in(service.choices).now().webhooks
     async with GuardedClient(webhooks.allow, webhooks.ports).ask(
@@ -183,4 +183,4 @@ async def post(service: Service, url: str, payload: Any, request_id: str) -> int
         return response.status
 
 
-HANDLER: JobHandler[Service] = JobHandler(notify, _given_up)
+HANDLER: JobHandler[Service] = JobHandler(notify, _on_failure)

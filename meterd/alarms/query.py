@@ -103,7 +103,7 @@ CHANGE_FIELDS: Mapping[
 }
 
 
-def asked(query: Query) -> list[QueryFilter]:
+def parse_filters(query: Query) -> list[QueryFilter]:
     """Pair up `q.field`, `q.op` and `q.value` by position, or raise Fault 400."""
     values_by_part: dict[str, list[str]] = {"field": [], "op": [], "value": [], "type": []}
     for name, value in query.fields:

@@ -30,7 +30,7 @@ from meterd.collection.settings import file_in
 from meterd.metrics.creator import creator_of
 from meterd.metrics.fault import InputFault
 from meterd.metrics.operations import ACROSS
-from meterd.metrics.resource_types import type_named
+from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
 from meterd.service import Service
@@ -193,7 +193,7 @@ async def check_rule(service: Service, alarm: Row) -> None:
         creator = creator_of(service.context(alarm["project_id"], alarm["user_id"]).identity)
         try:
             async with service.database.read() as db:
-                kind = await type_named(db, rule["resource_type"])
+                kind = await require_type(db, rule["resource_type"])
             if search := decoded(rule["query"].encode()):
                 Search(fields_of(kind, creator, service.now_us() * 1000)).condition(search)
         except Fault as fault:

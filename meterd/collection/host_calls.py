@@ -70,7 +70,7 @@ class HostCalls:
             await self._register.write_late(then)
         keep_s = self._settings.now().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
-        await self._service.measures.keep_signed(signed)
+        await self._service.measures.store_signed(signed)
         return self._told()
 
     def _check(self, host: str, batch: Batch) -> None:

@@ -100,7 +100,7 @@ def account_resource(project_id: str, now_us: int) -> MeteredResource:
     return MeteredResource(ACCOUNT, project_id, project_id, None, now_us, {})
 
 
-def caller_thing(project_id: str, now_us: int) -> MeteredResource:
+def caller_resource(project_id: str, now_us: int) -> MeteredResource:
     """Return the metered resource for a project's API requests."""
     return MeteredResource("identity", f"api-{project_id}", project_id, None, now_us, {})
 
@@ -202,7 +202,7 @@ async def deleted_resources(
     return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
 
 
-async def buckets_gone(db: Connection, existing: set[str], unknown: set[str]) -> list[str]:
+async def deleted_buckets(db: Connection, existing: set[str], unknown: set[str]) -> list[str]:
     """Return the resource IDs of deleted buckets, skipping projects in `unknown`."""
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
     return [
@@ -229,7 +229,7 @@ class Pollsters:
         """
         while True:
             try:
-                await self.do_what_is_due()
+                await self.run_due_tasks()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("what stands in rows is not measured for now: %s", error)
             except Exception:  # Do not crash: the other services share this process.
@@ -237,7 +237,7 @@ class Pollsters:
                 log.exception("what stands in rows is not measured for now")
             await asyncio.sleep(LOOK_EVERY_S)
 
-    async def do_what_is_due(self) -> None:
+    async def run_due_tasks(self) -> None:
         """Run the poll and the daily sweep if due and not claimed by another process.
 
         The sweep deletes points left behind by a crash or a meter daemon outage.
@@ -256,7 +256,7 @@ class Pollsters:
     async def look(self) -> None:
         """Record current levels and end deleted resources, or raise Unavailable."""
         service = self._service
-        await self._register.keep_policy()
+        await self._register.sync_policy()
         interval_us = self._settings.now().levels.interval_s * periodic_lease.SECOND_US
         now_us = service.now_us()
         # Aligned, so that another process would write the same timestamp.
@@ -267,7 +267,7 @@ class Pollsters:
             existing = {resource.name for resource, _ in levels if resource.type != "image"}
             existing |= await servers_there(db)
             projects = await self._projects(db)
-            existing |= {caller_thing(row["id"], now_us).name for row in projects}
+            existing |= {caller_resource(row["id"], now_us).name for row in projects}
             left = await deleted_resources(
                 db, existing | {row["id"] for row in projects}, images, now_us
             )
@@ -275,14 +275,14 @@ class Pollsters:
         object_levels, unknown = await self._accounts(projects)
         await self._keep(object_levels, taken_us)
         async with service.database.read() as db:
-            buckets = await buckets_gone(
+            buckets = await deleted_buckets(
                 db, {resource.name for resource, _ in object_levels}, unknown
             )
         left += [(name, now_us) for name in buckets]
         await self._register.end(left)
         while await self._register.forget():
             pass
-        while await self._register.forget_beyond(IS_BUCKET, GONE_BUCKETS_MAX):
+        while await self._register.purge_excess(IS_BUCKET, GONE_BUCKETS_MAX):
             pass
         while await series.forget(service):
             pass

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from meterd.collection.meters import API_REQUEST
-from meterd.collection.pollsters import AT_ONCE, caller_thing
+from meterd.collection.pollsters import AT_ONCE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
@@ -43,14 +43,14 @@ class Requests:
         if project_id and project_id != SERVICE.project_id:
             self._counted[project_id] += 1
 
-    async def keep(self) -> None:
+    async def store(self) -> None:
         """Write the counts. After Unavailable or Full, the next call writes them."""
         await self._write()
         counted, self._counted, now_us = self._counted, Counter(), self._service.now_us()
         if API_REQUEST in self._settings.now().traffic:
             self._left = [
                 ResourceSample(
-                    caller_thing(project_id, now_us), now_us, {API_REQUEST: float(count)}
+                    caller_resource(project_id, now_us), now_us, {API_REQUEST: float(count)}
                 )
                 for project_id, count in counted.items()
             ]
@@ -61,11 +61,11 @@ class Requests:
             await self._register.write(self._left[:AT_ONCE])
             del self._left[:AT_ONCE]
 
-    async def keep_last(self) -> None:
+    async def flush_on_shutdown(self) -> None:
         """Write the counts at shutdown, dropping any not written within `LAST_S`."""
         try:
             async with asyncio.timeout(LAST_S):
-                await self.keep()
+                await self.store()
         except (RingstackError, sa.exc.SQLAlchemyError, TimeoutError) as error:
             log.warning("the last requests are not written down: %s", error)
 
@@ -74,7 +74,7 @@ class Requests:
         while True:
             await asyncio.sleep(EVERY_S)
             try:
-                await self.keep()
+                await self.store()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("requests are written down later: %s", error)
             except Exception:  # Do not crash: the other services share this process.

@@ -31,7 +31,7 @@ from meterd.service import Service
 log = logging.getLogger("ringstack.metering")
 
 RESOURCES, METRICS, POLICIES = tables.resource, tables.metric, tables.archive_policy
-MADE_BY = creator.made_by(SERVICE)
+MADE_BY = creator.creator_columns(SERVICE)
 CREATOR = creator.creator_of(SERVICE)
 OURS = RESOURCES.c.creator_user_id == SERVICE.user_id
 SURE_US = 600_000_000  # Cache lifetime of rows, which administrators may delete.
@@ -88,7 +88,7 @@ class StoredResource(NamedTuple):
             return bool(self.row["type"] == "image")
         return bool(self.row["creator_project_id"] == resource.project_id)
 
-    def tells(self, resource: MeteredResource) -> bool:
+    def is_up_to_date(self, resource: MeteredResource) -> bool:
         """Return True if the row already matches the resource."""
         row = self.row
         return (
@@ -120,7 +120,7 @@ class ResourceRegistry:
 
         After Unavailable or Full, the caller must retry.
         """
-        await self._make(samples)
+        await self._ensure_resources(samples)
         await self._write(samples)
 
     async def write_late(self, samples: Sequence[ResourceSample]) -> None:
@@ -153,7 +153,7 @@ class ResourceRegistry:
             return
         async with self._service.database.read() as db:
             policy_rows = await rows.fetch_all(db, sa.select(POLICIES))
-        self._keep_s = {row["name"]: archive_policy.keep_s(row) for row in policy_rows}
+        self._keep_s = {row["name"]: archive_policy.retention_s(row) for row in policy_rows}
         self._keep_us = now_us
         # Evict stale entries; active resources are reloaded before they get this old.
         for name, stored in list(self._held.items()):
@@ -162,13 +162,13 @@ class ResourceRegistry:
 
     # -- Database rows ----------------------------------------------------------------------------
 
-    def _is_known(self, sample: ResourceSample) -> bool:
+    def _is_current(self, sample: ResourceSample) -> bool:
         stored = self._held.get(sample.thing.id)
         if stored is None or abs(self._service.now_us() - stored.seen_us) > SURE_US:
             return False
         if not stored.yields_to(sample.thing):
             return True
-        return stored.tells(sample.thing) and sample.values.keys() <= stored.metrics.keys()
+        return stored.is_up_to_date(sample.thing) and sample.values.keys() <= stored.metrics.keys()
 
     async def _see(self, samples: Sequence[ResourceSample]) -> None:
         if samples:
@@ -188,11 +188,11 @@ class ResourceRegistry:
             }
             self._held[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
 
-    async def _make(self, samples: Sequence[ResourceSample]) -> None:
-        unsure = [sample for sample in samples if not self._is_known(sample)]
+    async def _ensure_resources(self, samples: Sequence[ResourceSample]) -> None:
+        unsure = [sample for sample in samples if not self._is_current(sample)]
         await self._see(unsure)
         new = list(
-            {sample.thing.id: sample for sample in unsure if not self._is_known(sample)}.values()
+            {sample.thing.id: sample for sample in unsure if not self._is_current(sample)}.values()
         )
         for at in range(0, len(new), AT_ONCE):
             batch = new[at : at + AT_ONCE]
@@ -203,7 +203,7 @@ class ResourceRegistry:
                     # Another process may have created them meanwhile.
                     await self._read(db, ids)
                     for sample in batch:
-                        lost += await self._tell(db, sample)
+                        lost += await self._sync_resource(db, sample)
                     await self._read(db, ids)
             except BaseException:
                 # The transaction may not have committed, so drop the rows cached within it.
@@ -212,7 +212,7 @@ class ResourceRegistry:
                 raise
             await metrics.forget(self._service, lost)
 
-    async def _tell(self, db: Connection, sample: ResourceSample) -> list[str]:
+    async def _sync_resource(self, db: Connection, sample: ResourceSample) -> list[str]:
         """Create or update a resource and its metrics.
 
         Return the IDs of conflicting metrics that were deleted.
@@ -237,7 +237,7 @@ class ResourceRegistry:
             await self._need_type(db, resource.type)
             new = {**facts, "id": (resource.name, resource.id), "started_us": resource.started_us}
             await resources.create(self._service, db, {"name": resource.type}, MADE_BY, new)
-        elif not stored.tells(resource):
+        elif not stored.is_up_to_date(resource):
             row = stored.row
             if row["type"] != resource.type:
                 await self._need_type(db, resource.type)
@@ -291,7 +291,7 @@ class ResourceRegistry:
         await rows.insert_all(db, METRICS, new)
         return conflicting_ids
 
-    async def keep_policy(self) -> None:
+    async def sync_policy(self) -> None:
         """Update the archive policy to match the operator's settings file."""
         desired, same = self._settings.now().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
@@ -308,7 +308,7 @@ class ResourceRegistry:
         old = (resources.CURRENT, OURS, RESOURCES.c.ended_us < until_us)
         return await self._remove(sa.select(RESOURCES.c.id).where(*old))
 
-    async def forget_beyond(self, which: sa.ColumnElement[bool], count_max: int) -> int:
+    async def purge_excess(self, which: sa.ColumnElement[bool], count_max: int) -> int:
         """Delete ended resources beyond each project's newest `count_max`.
 
         Only resources matching `which` count. One batch is deleted per call, and its size is

@@ -240,7 +240,7 @@ def file_in(directory: Path | None) -> SettingsFile:
     return SettingsFile(directory)
 
 
-def shown(settings: Settings) -> str:
+def dump_settings(settings: Settings) -> str:
     """Serialise settings as YAML in the file's format."""
 
     def part(host_settings: HostSettings) -> dict[str, Any]:

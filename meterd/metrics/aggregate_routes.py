@@ -61,7 +61,7 @@ class Aggregates:
     async def aggregates(self, call: ApiRequest) -> Any:
         """Evaluate operations on metrics given by ID, or by name in searched resources."""
         history, details = (arguments.flag(call, name) for name in ("use_history", "details"))
-        about = reading.asked(self._service, call)
+        about = reading.parse_measures_query(self._service, call)
         if about.fill is None and about.overlap is None:
             about = about._replace(fill="dropna")
         body = BODY(body_of(call), ())
@@ -97,7 +97,7 @@ class Aggregates:
         body: dict[str, Any] = {"measures": _measures(result, referred)}
         if question.details:
             body["references"] = [
-                metrics.shown(row, selected.policy_of(row))
+                metrics.render_metric(row, selected.policy_of(row))
                 | {"resource": _owner(selected.resources.get(row["resource_id"]))}
                 for row in selected.metrics.values()
             ]
@@ -112,7 +112,7 @@ class Aggregates:
             self._service, call, body["resource_type"], body["search"], question.groups
         )
         async with self._database.read() as db:
-            resource_views = await resources.all_shown(db, kind, resource_rows)
+            resource_views = await resources.render_resources(db, kind, resource_rows)
             by_resource = await selection.referred(db, resource_rows, question.references)
         parts: list[tuple[dict[str, Any], list[Referred]]] = []
         for group, members in groupby(resource_views, partial(group_of, question.groups)):
@@ -147,7 +147,7 @@ class Aggregates:
             during=question.about,
         )
         async with self._database.read() as db:
-            resource_views = await resources.all_shown(db, kind, revision_rows)
+            resource_views = await resources.render_resources(db, kind, revision_rows)
             metrics_by_resource = await selection.referred(db, revision_rows, question.references)
         parts = []
         for group, periods in resource_history.grouped(
@@ -198,7 +198,7 @@ def group_of(names: Sequence[str], resource_view: Row) -> dict[str, Any]:
 
 
 def _owner(row: Row | None) -> dict[str, Any] | None:
-    return None if row is None else resources.shown(row, {}, None)
+    return None if row is None else resources.render_resource(row, {}, None)
 
 
 def _references(

@@ -22,7 +22,7 @@ from meterd.metrics.archive_policies import ArchivePolicies
 from meterd.metrics.batches import Batches
 from meterd.metrics.defaults import fill
 from meterd.metrics.discovery import Discovery
-from meterd.metrics.fault import page_of, refusal
+from meterd.metrics.fault import error_response, page_of
 from meterd.metrics.legacy_aggregation import LegacyAggregation
 from meterd.metrics.metric_routes import Metrics
 from meterd.metrics.metrics import sweep
@@ -31,7 +31,7 @@ from meterd.metrics.resource_types import ResourceTypes
 from meterd.migrations import SCHEMA
 from meterd.service import Service
 
-__all__ = ["PREFIX", "make_app", "prepare", "routes_of", "sweep"]
+__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "sweep"]
 
 PREFIX = "/metric"
 SLASHES = re.compile("/{2,}")
@@ -104,7 +104,7 @@ class MetricApp(App):
         request.path = SLASHES.sub("/", request.path)  # gnocchiclient doubles some slashes.
         kinds = accepted(request)
         if JSON_TYPES.isdisjoint(kinds):
-            refused = refusal(Fault(406, "Answers are application/json."))
+            refused = error_response(Fault(406, "Answers are application/json."))
             return page_of(refused)
         response = await super().handle(request)
         # Gnocchi's clients expect HTML by default only for client errors.
@@ -116,7 +116,7 @@ class MetricApp(App):
         return response
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Build the Metric API application.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
@@ -128,5 +128,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.metric_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal),
+        dialect=ApiConventions(error_response),
     )

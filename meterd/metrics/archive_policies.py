@@ -59,7 +59,7 @@ RULE = fields(
 RENAME = fields({"name": text(255, 1)}, ("name",))
 
 
-async def policy_named(db: Connection, name: str) -> Row | None:
+async def get_policy(db: Connection, name: str) -> Row | None:
     """Return an archive policy's row by name, or None."""
     return await rows.fetch_one(db, sa.select(POLICIES).where(POLICIES.c.name == name))
 
@@ -109,7 +109,7 @@ class ArchivePolicies:
         call.allow()
         async with self._database.read() as db:
             policy_rows = await rows.fetch_all(db, sa.select(POLICIES).order_by(POLICIES.c.name))
-        return [archive_policy.shown(row) for row in policy_rows]
+        return [archive_policy.render_policy(row) for row in policy_rows]
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy."""
@@ -127,21 +127,21 @@ class ArchivePolicies:
             "aggregation_methods": archive_policy.methods_of(methods),
         }
         async with self._database.write() as db:
-            if await policy_named(db, row["name"]) is not None:
+            if await get_policy(db, row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy {row['name']} already exists")
             await rows.insert(db, POLICIES, row)
         where = (("Location", call.url("v1", "archive_policy", row["name"])),)
-        return ApiResponse(archive_policy.shown(row), headers=where)
+        return ApiResponse(archive_policy.render_policy(row), headers=where)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one archive policy."""
         call.allow()
         async with self._database.read() as db:
-            return archive_policy.shown(await self._one(db, call))
+            return archive_policy.render_policy(await self._one(db, call))
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
-        row = await policy_named(db, name)
+        row = await get_policy(db, name)
         if row is None:
             raise no_such_policy(name, 404)
         return row
@@ -168,7 +168,7 @@ class ArchivePolicies:
                 "back_window": body.get("back_window", row["back_window"]),
             }
             await rows.update_where(db, POLICIES, changes, POLICIES.c.name == row["name"])
-        return archive_policy.shown(row | changes)
+        return archive_policy.render_policy(row | changes)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an archive policy that no metric or rule uses."""
@@ -191,7 +191,7 @@ class ArchivePolicies:
         call.allow()
         row = RULE(body_of(call), ())
         async with self._database.write() as db:
-            if await policy_named(db, row["archive_policy_name"]) is None:
+            if await get_policy(db, row["archive_policy_name"]) is None:
                 cause = "Archive policy does not exist"
                 raise MetricFault(400, {"cause": cause, "detail": row["archive_policy_name"]})
             if await self._rule(db, row["name"]) is not None:
@@ -206,7 +206,7 @@ class ArchivePolicies:
     async def _rule(db: Connection, name: str) -> Row | None:
         return await rows.fetch_one(db, sa.select(RULES).where(RULES.c.name == name))
 
-    async def _one_rule(self, db: Connection, call: ApiRequest) -> Row:
+    async def _require_rule(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
         row = await self._rule(db, name)
         if row is None:
@@ -217,16 +217,16 @@ class ArchivePolicies:
         """Return one archive policy rule."""
         call.allow()
         async with self._database.read() as db:
-            return await self._one_rule(db, call)
+            return await self._require_rule(db, call)
 
     async def rename_rule(self, call: ApiRequest) -> Row:
         """Rename an archive policy rule."""
         call.allow()
         async with self._database.read() as db:
-            await self._one_rule(db, call)
+            await self._require_rule(db, call)
         name = RENAME(body_of(call), ())["name"]
         async with self._database.write() as db:
-            row = await self._one_rule(db, call)
+            row = await self._require_rule(db, call)
             if await self._rule(db, name) is not None:
                 raise MetricFault(
                     400,
@@ -240,5 +240,5 @@ class ArchivePolicies:
         """Delete an archive policy rule."""
         call.allow()
         async with self._database.write() as db:
-            row = await self._one_rule(db, call)
+            row = await self._require_rule(db, call)
             await rows.delete(db, RULES, RULES.c.name == row["name"])

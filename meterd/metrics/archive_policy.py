@@ -99,7 +99,7 @@ def spans_of(row: Mapping[str, Any]) -> list[Span]:
     return [Span(*pair) for pair in row["definition"]]
 
 
-def keep_s(row: Mapping[str, Any]) -> int:
+def retention_s(row: Mapping[str, Any]) -> int:
     """Return how long raw points are needed, in seconds.
 
     That is the longest span plus two steps, to cover steps that start within it.
@@ -111,7 +111,7 @@ def keep_s(row: Mapping[str, Any]) -> int:
     return min(FOREVER_S, -(-longest // SECOND_NS))
 
 
-def shown(row: Mapping[str, Any]) -> dict[str, Any]:
+def render_policy(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the API representation of an archive policy."""
     return {
         "name": row["name"],

@@ -147,7 +147,7 @@ def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
     raise MetricFault(400, f"Invalid input: {message}")
 
 
-def shown(specs: Mapping[str, Spec], values: Mapping[str, Any]) -> dict[str, Any]:
+def render_attributes(specs: Mapping[str, Spec], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the API representation of a row's attribute values."""
     return {
         name: instant_text(values[name])

@@ -30,7 +30,7 @@ def _any(value: Any, path: Any) -> Any:
 WITH_MORE = fields({**metrics.DEFINITION, "measures": _any}, ("measures",))
 
 
-def _named(value: Any, path: tuple[Any, ...]) -> Row:
+def _metric_entry(value: Any, path: tuple[Any, ...]) -> Row:
     """Parse a list of measures, or an object with measures and a metric definition."""
     if isinstance(value, dict):
         entry: Row = WITH_MORE(value, path)
@@ -83,7 +83,7 @@ class Batches:
         points = {
             name: await reader.points(raw_measures, (name,)) for name, raw_measures in body.items()
         }
-        await measures.keep(self._service, metrics_by_id, policies, points)
+        await measures.store_points(self._service, metrics_by_id, policies, points)
 
     async def by_name(self, call: ApiRequest) -> None:
         """Store measures from `{resource ID: {metric name: [measure, …]}}`.
@@ -98,7 +98,7 @@ class Batches:
             original[resolved_id] = value
             return resolved_id
 
-        inner = mapping(metrics.metric_name, _named, METRICS_MAX)
+        inner = mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
         body = mapping(resolve_resource_id, inner, METRICS_MAX)(body_of(call), ())
         if sum(map(len, body.values())) > METRICS_MAX:
             raise wrong_value(f"more than {METRICS_MAX} metrics in one request", ())
@@ -118,7 +118,7 @@ class Batches:
         points_by_id: dict[str, Points] = {
             row["id"]: points[key] for key, row in metrics_by_key.items()
         }
-        await measures.keep(self._service, by_id, policies, points_by_id)
+        await measures.store_points(self._service, by_id, policies, points_by_id)
 
     async def _found(
         self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
@@ -169,7 +169,7 @@ class Batches:
             await quota.check(db, call)
             existing, missing = await self._look(db, body)
             await self._resources(db, call, missing, original)
-            made_by = creator.made_by(call.identity)
+            made_by = creator.creator_columns(call.identity)
             new = [metrics.New(name, owner, body[owner][name]) for owner, name in missing]
             created = await metrics.create(self._service, db, made_by, new)
         return existing | dict(zip(missing, created, strict=True))

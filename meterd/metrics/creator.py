@@ -13,12 +13,12 @@ from core.auth.identity import Identity
 from core.sql.rows import Row
 
 
-def made_by(identity: Identity) -> Row:
+def creator_columns(identity: Identity) -> Row:
     """Return the creator columns for a row that this identity creates."""
     return {"creator_user_id": identity.user_id, "creator_project_id": identity.project_id}
 
 
-def told(row: Mapping[str, Any]) -> dict[str, Any]:
+def creator_fields(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return a row's creator fields for API responses and policy rules.
 
     `creator` is `user:project`, or just the user if there is no project.
@@ -33,7 +33,7 @@ def told(row: Mapping[str, Any]) -> dict[str, Any]:
 
 def creator_of(identity: Identity) -> str:
     """Return the caller's creator string."""
-    return str(told(made_by(identity))["creator"])
+    return str(creator_fields(creator_columns(identity))["creator"])
 
 
 def column_of(table: sa.FromClause) -> sa.ColumnElement[str]:
@@ -57,13 +57,13 @@ def visible(
     Raises:
         Fault: 403 if no row can be visible.
     """
-    if call.may(rule):
+    if call.is_allowed(rule):
         call.allow(rule)
         return sa.true()
     identity = call.identity
     project = identity.project_id
     ways: list[sa.ColumnElement[bool]] = []
-    if call.may(rule, told(made_by(identity))):
+    if call.is_allowed(rule, creator_fields(creator_columns(identity))):
         created_by_project = table.c.creator_project_id == project
         ways.append(
             created_by_project
@@ -71,7 +71,9 @@ def visible(
             else created_by_project & (table.c.creator_user_id == identity.user_id)
         )
     owned: dict[str, Any] = {"project_id": project or None}
-    if project_of_resource is not None and call.may(rule, {within: owned} if within else owned):
+    if project_of_resource is not None and call.is_allowed(
+        rule, {within: owned} if within else owned
+    ):
         ways.append(project_of_resource)
     if not ways:
         raise forbidden()

@@ -57,7 +57,7 @@ def wrong_argument(name: str, reason: str) -> MetricFault:
     return MetricFault(400, {"cause": "Argument value error", "detail": name, "reason": reason})
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Render a Fault as a Gnocchi JSON error response."""
     body = {
         "code": fault.status,

@@ -21,8 +21,8 @@ from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import ACROSS
 from meterd.metrics.reading import Referred, answered, job_of
 from meterd.metrics.resource_routes import filter_of
-from meterd.metrics.resource_types import type_named
-from meterd.metrics.selection import Named
+from meterd.metrics.resource_types import require_type
+from meterd.metrics.selection import SelectedMetrics
 from meterd.metrics.times import seconds_of, span_ns
 from meterd.metrics.validators import body_of, identifier, listed
 from meterd.metrics.value_query import checked
@@ -57,7 +57,7 @@ class LegacyAggregation:
         selected = await self._named(call, raw_ids)
         return await self._across(call, selected, list(selected.metrics.values()))
 
-    async def _named(self, call: ApiRequest, raw_ids: Any) -> Named:
+    async def _named(self, call: ApiRequest, raw_ids: Any) -> SelectedMetrics:
         """Return metrics by their IDs, or raise Fault 400, 403 or 404."""
         names = IDS(raw_ids, ())
         selected = await selection.by_ids(self._service, call, names)
@@ -71,7 +71,7 @@ class LegacyAggregation:
         """Aggregate a named metric across the matching resources, optionally by group."""
         groups = sorted(set(arguments.get_all(call, "groupby")))
         async with self._database.read() as db:
-            await type_named(db, call.variables["type"])
+            await require_type(db, call.variables["type"])
         tree = filter_of(call) or {}
         try:
             kind, resource_rows = await selection.searched(
@@ -82,7 +82,7 @@ class LegacyAggregation:
                 raise MetricFault(400, "Invalid groupby attribute") from None
             raise
         async with self._database.read() as db:
-            resource_views = await resources.all_shown(db, kind, resource_rows)
+            resource_views = await resources.render_resources(db, kind, resource_rows)
             metrics_by_resource = await metrics.of_resources(
                 db, (row["id"] for row in resource_rows)
             )
@@ -93,7 +93,9 @@ class LegacyAggregation:
                 if metric_row["name"] == call.variables["name"]
             }
             policies = await metrics.policies_of(db, metric_of_resource.values())
-        selected = Named({row["id"]: row for row in metric_of_resource.values()}, policies, {})
+        selected = SelectedMetrics(
+            {row["id"]: row for row in metric_of_resource.values()}, policies, {}
+        )
         bodies: list[Any] = []
         for group, members in groupby(resource_views, partial(group_of, groups)):
             if len(bodies) >= selection.GROUPS_MAX:
@@ -110,9 +112,11 @@ class LegacyAggregation:
             return bodies
         return bodies[0]["measures"] if bodies else []
 
-    async def _across(self, call: ApiRequest, selected: Named, metric_rows: Sequence[Row]) -> Any:
+    async def _across(
+        self, call: ApiRequest, selected: SelectedMetrics, metric_rows: Sequence[Row]
+    ) -> Any:
         """Combine the measures of several metrics into one series."""
-        about = reading.asked(self._service, call)
+        about = reading.parse_measures_query(self._service, call)
         resample = arguments.resampling(call)
         # Validated but ignored, because written measures are always readable.
         arguments.flag(call, "refresh")

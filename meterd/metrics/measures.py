@@ -70,7 +70,7 @@ class Reader:
             raise wrong_value("unexpected measures value", path) from None
 
 
-async def keep(
+async def store_points(
     service: Service,
     metrics: Mapping[str, Row],
     policies: Mapping[str, Row],
@@ -79,7 +79,8 @@ async def keep(
     """Store points by metric ID, or raise Unavailable or Full."""
     batch = {
         name: Incoming(
-            *metric_points, archive_policy.keep_s(policies[metrics[name]["archive_policy_name"]])
+            *metric_points,
+            archive_policy.retention_s(policies[metrics[name]["archive_policy_name"]]),
         )
         for name, metric_points in points.items()
         if metric_points.timestamps

@@ -103,7 +103,9 @@ class Metrics:
         async with self._database.read() as db:
             metric_rows = await self._page(db, page, conditions)
             policies = await metrics.policies_of(db, metric_rows)
-        body = [metrics.shown(row, policies[row["archive_policy_name"]]) for row in metric_rows]
+        body = [
+            metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
+        ]
         return ApiResponse(
             body, headers=next_link(call, page, metric_rows, lambda row: str(row["id"]))
         )
@@ -154,7 +156,7 @@ class Metrics:
                 if resource is None:
                     raise resources.no_such_resource(owner)
                 call.allow("update resource", resources.facts(resource))
-            made_by = creator.made_by(call.identity)
+            made_by = creator.creator_columns(call.identity)
             try:
                 (row,) = await metrics.create(
                     self._service, db, made_by, [metrics.New(name, owner, body)]
@@ -165,7 +167,7 @@ class Metrics:
                 description = {"cause": "Named metric already exists", "detail": name}
                 raise MetricFault(400, description) from None
         return ApiResponse(
-            metrics.shown(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
+            metrics.render_metric(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
         )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -173,9 +175,11 @@ class Metrics:
         async with self._database.read() as db:
             row, owner = await self._one(db, call)
             policies = await metrics.policies_of(db, [row])
-        body = metrics.shown(row, policies[row["archive_policy_name"]])
+        body = metrics.render_metric(row, policies[row["archive_policy_name"]])
         del body["resource_id"]
-        return body | {"resource": None if owner is None else resources.shown(owner, {}, None)}
+        return body | {
+            "resource": None if owner is None else resources.render_resource(owner, {}, None)
+        }
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a metric and its measures."""
@@ -184,17 +188,19 @@ class Metrics:
             await rows.delete(db, METRICS, METRICS.c.id == row["id"])
         await metrics.forget(self._service, [row["id"]])
 
-    async def _shown_of(self, db: Connection, resource: Row) -> list[dict[str, Any]]:
+    async def _render_resource_metrics(self, db: Connection, resource: Row) -> list[dict[str, Any]]:
         metric_rows = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
         policies = await metrics.policies_of(db, metric_rows)
-        return [metrics.shown(row, policies[row["archive_policy_name"]]) for row in metric_rows]
+        return [
+            metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
+        ]
 
     async def of_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
         """List a resource's metrics."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
-            return await self._shown_of(db, resource)
+            return await self._render_resource_metrics(db, resource)
 
     async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Add metrics to a resource."""
@@ -207,7 +213,7 @@ class Metrics:
             call.allow(None, resources.facts(resource))
             await quota.check(db, call)
             await metrics.attach(self._service, db, resource, new_metrics)
-            return await self._shown_of(db, resource)
+            return await self._render_resource_metrics(db, resource)
 
     async def measure(self, call: ApiRequest) -> None:
         """Store measures for a metric."""
@@ -216,7 +222,7 @@ class Metrics:
             policies = await metrics.policies_of(db, [row])
         reader = measures.Reader(self._service.now_us() * 1000)
         points = await reader.points(body_of(call))
-        await measures.keep(self._service, {row["id"]: row}, policies, {row["id"]: points})
+        await measures.store_points(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
     async def measured(self, call: ApiRequest) -> bytes:
         """Return a metric's aggregated measures as JSON."""

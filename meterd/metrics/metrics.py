@@ -43,7 +43,7 @@ def metric_name(value: Any, path: Path = ()) -> str:
 DEFINITION: Mapping[str, Check] = {"archive_policy_name": text(), "unit": text(31)}
 
 
-def _wanted(value: Any, path: Path) -> str | Row:
+def _metric_spec(value: Any, path: Path) -> str | Row:
     """Parse the ID of an existing metric, or the definition of a new one."""
     if isinstance(value, dict):
         definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
@@ -56,7 +56,7 @@ def _wanted(value: Any, path: Path) -> str | Row:
     return name
 
 
-BY_NAME = mapping(metric_name, _wanted, METRICS_MAX)
+BY_NAME = mapping(metric_name, _metric_spec, METRICS_MAX)
 
 
 def no_such_metric(name: object, status: int = 404) -> MetricFault:
@@ -178,21 +178,21 @@ async def policies_of(db: Connection, metrics: Iterable[Row]) -> dict[str, Row]:
     return {row["name"]: row for row in policy_rows}
 
 
-def shown(row: Row, policy: Row | None = None) -> dict[str, Any]:
+def render_metric(row: Row, policy: Row | None = None) -> dict[str, Any]:
     """Render a metric with its full policy if given, otherwise the policy's name."""
     body = {
         **{name: row[name] for name in ("id", "name", "unit", "resource_id")},
-        **creator.told(row),
+        **creator.creator_fields(row),
     }
     if policy is None:
         return body | {"archive_policy_name": row["archive_policy_name"]}
-    return body | {"archive_policy": archive_policy.shown(policy)}
+    return body | {"archive_policy": archive_policy.render_policy(policy)}
 
 
 def facts(row: Row, resource: Row | None) -> dict[str, Any]:
     """Return the policy target for a metric."""
     owner = None if resource is None else resource["project_id"]
-    return {**creator.told(row), "resource": {"project_id": owner}}
+    return {**creator.creator_fields(row), "resource": {"project_id": owner}}
 
 
 async def forget(service: Service, metric_ids: Sequence[str]) -> None:

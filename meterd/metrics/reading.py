@@ -46,7 +46,7 @@ class Referred(NamedTuple):
         return str(self.metric["id"] if self.resource is None else self.metric["name"])
 
 
-def asked(service: Service, call: ApiRequest) -> MeasuresQuery:
+def parse_measures_query(service: Service, call: ApiRequest) -> MeasuresQuery:
     """Parse the common measures parameters of a query string, or raise Fault 400."""
     now_ns = service.now_us() * 1000
     overlap = call.query.get("needed_overlap")
@@ -105,7 +105,7 @@ def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) ->
 async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
     """Return one metric's measures as JSON."""
     resample = arguments.resampling(call)
-    about = asked(service, call)
+    about = parse_measures_query(service, call)
     # Validated but ignored, because written measures are always readable.
     arguments.flag(call, "refresh")
     method = call.query.get("aggregation") or "mean"

@@ -16,11 +16,11 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import conditions, filter_parser, metrics, quota, resources
 from meterd.metrics.arguments import flag
-from meterd.metrics.creator import creator_of, made_by, visible
+from meterd.metrics.creator import creator_columns, creator_of, visible
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import next_link, page_of
 from meterd.metrics.resource_id import id_by
-from meterd.metrics.resource_types import type_named
+from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import Search
 from meterd.metrics.validators import body_of
 from meterd.service import Service
@@ -103,7 +103,7 @@ class Resources:
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
         async with self._service.searches.read(self._database) as db:
-            kind = await type_named(db, call.variables["type"])
+            kind = await require_type(db, call.variables["type"])
             project = RESOURCES.c.project_id == call.identity.project_id
             is_visible = visible(call, call.rule, RESOURCES, project)
             if history_of is not None:
@@ -113,7 +113,9 @@ class Resources:
             if tree is not None:
                 condition = sa.and_(condition, Search(field_of).condition(tree))
             resource_rows = await resources.listed(db, field_of, condition, page, history=history)
-            body = await resources.all_shown(db, kind, resource_rows, details=details, only=only)
+            body = await resources.render_resources(
+                db, kind, resource_rows, details=details, only=only
+            )
         link = next_link(
             call, page, resource_rows, lambda row: resources.marker_of(row, history=history)
         )
@@ -136,15 +138,17 @@ class Resources:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource."""
         async with self._database.read() as db:
-            kind = await type_named(db, call.variables["type"])
+            kind = await require_type(db, call.variables["type"])
         id_check = id_by(creator_of(call.identity))
         values = resources.body_check(kind, self._now_ns(), id_check)(body_of(call))
         allow_project(call, values.get("project_id"), kind)
         async with self._database.write() as db:
             await quota.check(db, call)
-            kind = await type_named(db, kind["name"])
-            row = await resources.create(self._service, db, kind, made_by(call.identity), values)
-            (body,) = await resources.all_shown(db, kind, [row])
+            kind = await require_type(db, kind["name"])
+            row = await resources.create(
+                self._service, db, kind, creator_columns(call.identity), values
+            )
+            (body,) = await resources.render_resources(db, kind, [row])
         where = ("Location", call.url("v1", "resource", kind["name"], row["id"]))
         return ApiResponse(body, headers=(where, *headers_of(row)))
 
@@ -153,7 +157,7 @@ class Resources:
         async with self._database.read() as db:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
-            (body,) = await resources.all_shown(db, kind, [row])
+            (body,) = await resources.render_resources(db, kind, [row])
         return ApiResponse(body, headers=headers_of(row))
 
     async def update(self, call: ApiRequest) -> ApiResponse:
@@ -171,7 +175,7 @@ class Resources:
             if changes.get("project_id") not in {None, row["project_id"]}:
                 allow_project(call, changes["project_id"], kind)
             row = await resources.change(self._service, db, row, changes)
-            (body,) = await resources.all_shown(db, kind, [row])
+            (body,) = await resources.render_resources(db, kind, [row])
         return ApiResponse(body, headers=headers_of(row))
 
     async def delete(self, call: ApiRequest) -> None:
@@ -191,7 +195,7 @@ class Resources:
             )
         count = 0
         async with self._database.read() as db:
-            kind = await type_named(db, call.variables["type"])
+            kind = await require_type(db, call.variables["type"])
         project = RESOURCES.c.project_id == call.identity.project_id
         is_visible = visible(call, call.rule, RESOURCES, project)
         field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())

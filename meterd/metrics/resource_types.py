@@ -58,12 +58,12 @@ CHANGES = listed(
 )
 
 
-def shown(row: Row) -> dict[str, Any]:
+def render_resource_type(row: Row) -> dict[str, Any]:
     """Return the API representation of a resource type."""
     return {"name": row["name"], "attributes": row["attributes"], "state": "active"}
 
 
-async def type_named(db: Connection, name: str, status: int = 404) -> Row:
+async def require_type(db: Connection, name: str, status: int = 404) -> Row:
     """Return a resource type's row, or raise a Fault with `status`."""
     row = await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
     if row is None:
@@ -142,7 +142,7 @@ class ResourceTypes:
     async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
         """List all resource types."""
         call.allow()
-        return [shown(row) for row in await self._all()]
+        return [render_resource_type(row) for row in await self._all()]
 
     async def addresses(self, call: ApiRequest) -> dict[str, str]:
         """Return the URL of each type's resource collection."""
@@ -160,13 +160,13 @@ class ResourceTypes:
                 raise MetricFault(409, f"Resource type {row['name']} already exists")
             await rows.insert(db, TYPES, row)
         where = (("Location", call.url("v1", "resource_type", row["name"])),)
-        return ApiResponse(shown(row), headers=where)
+        return ApiResponse(render_resource_type(row), headers=where)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one resource type."""
         call.allow()
         async with self._database.read() as db:
-            return shown(await type_named(db, call.variables["name"]))
+            return render_resource_type(await require_type(db, call.variables["name"]))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add, change or remove attributes of a resource type.
@@ -177,7 +177,7 @@ class ResourceTypes:
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
-            row = await type_named(db, name)
+            row = await require_type(db, name)
         changes = CHANGES(body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
             raise MetricFault(400, "Resource type generic has no attributes of its own")
@@ -188,14 +188,14 @@ class ResourceTypes:
             async with self._database.write() as db:
                 after = await self._fill(db, row, fills, after=after)
         async with self._database.write() as db:
-            now = await type_named(db, name)
+            now = await require_type(db, name)
             if now != row:
                 raise MetricFault(409, f"Resource type {name} was changed meanwhile: try again")
             specs, _ = patched(now, changes, begun_us * 1000)
             if fills:
                 await self._fill(db, row, fills, since_us=begun_us)
             await rows.update_where(db, TYPES, {"attributes": specs}, TYPES.c.name == name)
-        return shown(row | {"attributes": specs})
+        return render_resource_type(row | {"attributes": specs})
 
     @staticmethod
     async def _fill(
@@ -239,7 +239,7 @@ class ResourceTypes:
         call.allow()
         name = call.variables["name"]
         async with self._database.write() as db:
-            await type_named(db, name)
+            await require_type(db, name)
             if name == GENERIC or await rows.count(db, RESOURCES, RESOURCES.c.type == name):
                 raise MetricFault(400, f"Resource type {name} is still in use")
             await rows.delete(db, TYPES, TYPES.c.name == name)

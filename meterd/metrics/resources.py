@@ -17,7 +17,7 @@ from meterd.metrics.attributes import Spec
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import Page
 from meterd.metrics.resource_id import id_by, resource_id
-from meterd.metrics.resource_types import GENERIC, type_named
+from meterd.metrics.resource_types import GENERIC, require_type
 from meterd.metrics.search import Field, FieldOf, as_number, as_text
 from meterd.metrics.times import instant_text
 from meterd.metrics.validators import Check, Path, fields, identifier, optional, span, text
@@ -112,7 +112,7 @@ def no_such_resource(name: str) -> MetricFault:
 
 async def addressed(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
     """Return the type and resource in the path, or raise Fault 404. Policy is not checked here."""
-    kind = await type_named(db, call.variables["type"])
+    kind = await require_type(db, call.variables["type"])
     name = call.variables["id"]
     try:
         name = resource_id(name, creator.creator_of(call.identity))
@@ -172,7 +172,7 @@ async def listed(
     )
 
 
-def shown(
+def render_resource(
     row: Row,
     specs: Mapping[str, Spec],
     metric_rows: Sequence[Row] | None,
@@ -180,9 +180,9 @@ def shown(
 ) -> dict[str, Any]:
     """Render a resource, with its metrics if given. `only` restricts the attributes."""
     body = {
-        **attributes.shown(specs, row["attributes"]),
+        **attributes.render_attributes(specs, row["attributes"]),
         **{name: row[name] for name in ("id", *TEXTS)},
-        **creator.told(row),
+        **creator.creator_fields(row),
         **{
             name: None if row[column] is None else instant_text(row[column])
             for name, column in TIMES.items()
@@ -193,7 +193,7 @@ def shown(
     return {name: body[name] for name in body if name in only} if only else body
 
 
-async def all_shown(
+async def render_resources(
     db: Connection,
     kind: Row,
     resource_rows: Sequence[Row],
@@ -211,7 +211,7 @@ async def all_shown(
         types = await rows.filter_in(db, TYPES, "name", {row["type"] for row in resource_rows})
         specs = {row["name"]: row["attributes"] for row in types}
     return [
-        shown(
+        render_resource(
             row,
             specs.get(row["type"] if details else kind["name"], {}),
             metrics_by_resource.get(row["id"], ()),
@@ -223,7 +223,11 @@ async def all_shown(
 
 def facts(row: Row) -> dict[str, Any]:
     """Return the policy target for a resource."""
-    return {**creator.told(row), "project_id": row["project_id"], "resource_type": row["type"]}
+    return {
+        **creator.creator_fields(row),
+        "project_id": row["project_id"],
+        "resource_type": row["type"],
+    }
 
 
 def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:

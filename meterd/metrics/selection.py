@@ -19,7 +19,7 @@ from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import Reference
 from meterd.metrics.paging import Page
 from meterd.metrics.reading import MeasuresQuery, Referred
-from meterd.metrics.resource_types import type_named
+from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import FieldOf, Search
 from meterd.service import Service
 
@@ -30,7 +30,7 @@ PATTERNS_MAX = 50
 UNSEEN = frozenset({"lifespan", "revision"})  # Searchable, but not included in responses.
 
 
-class Named(NamedTuple):
+class SelectedMetrics(NamedTuple):
     """Selected metrics by ID, their policies by name and their resources by ID."""
 
     metrics: dict[str, Row]
@@ -42,7 +42,7 @@ class Named(NamedTuple):
         return self.policies[metric["archive_policy_name"]]
 
 
-async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Named:
+async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> SelectedMetrics:
     """Return the existing metrics among the IDs; raise Fault 403 if any is forbidden."""
     async with service.database.read() as db:
         metric_rows = await metrics.in_pieces(db, "id", list(dict.fromkeys(names)))
@@ -51,7 +51,7 @@ async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Na
         for row in metric_rows:
             call.allow(None, metrics.facts(row, resources_by_id.get(row["resource_id"])))
         policies = await metrics.policies_of(db, metric_rows)
-    return Named({row["id"]: row for row in metric_rows}, policies, resources_by_id)
+    return SelectedMetrics({row["id"]: row for row in metric_rows}, policies, resources_by_id)
 
 
 async def searched(
@@ -68,7 +68,7 @@ async def searched(
     With `during`, all revisions in that time range are returned.
     """
     async with service.searches.read(service.database) as db:
-        kind = await type_named(db, type_name, 400)
+        kind = await require_type(db, type_name, 400)
         project = RESOURCES.c.project_id == call.identity.project_id
         is_visible = visible(call, "search resource", RESOURCES, project)
         field_of = resources.fields_of(kind, creator_of(call.identity), service.now_us() * 1000)

@@ -18,7 +18,7 @@ import msgspec
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
-from core.cooperative_yield import give_way, in_turns
+from core.cooperative_yield import in_turns, yield_to_others
 from core.errors import Refused
 from meterd.collection.settings import file_in
 from meterd.contract import Incoming
@@ -46,7 +46,7 @@ Given = dict[str, str]
 Handler = Callable[[ApiRequest], Awaitable[Any]]
 
 
-def told(handler: Handler) -> Handler:
+def prometheus_response(handler: Handler) -> Handler:
     """Wrap a handler to return Prometheus's response envelope and error types."""
 
     @wraps(handler)
@@ -90,16 +90,18 @@ class Prometheus:
             (("GET",), "/status/buildinfo", "telemetry:status", self.build),
         ]
         query_routes = [
-            Route(method, TOP + path, rule, told(handler))
+            Route(method, TOP + path, rule, prometheus_response(handler))
             for methods, path, rule, handler in endpoints
             for method in methods
         ]
-        query_routes.append(Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, told(self.runtime)))
+        query_routes.append(
+            Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, prometheus_response(self.runtime))
+        )
         write = Route(
             "POST",
             f"{TOP}/write",
             "telemetry:write",
-            told(self.write),
+            prometheus_response(self.write),
             204,
             body_bytes_max=remote_write.BODY_BYTES_MAX,
         )
@@ -107,7 +109,7 @@ class Prometheus:
             "POST",
             "/node/{node}",
             "ringstack:series:node",
-            told(self.take),
+            prometheus_response(self.take),
             204,
             body_bytes_max=remote_write.BODY_BYTES_MAX,
         )
@@ -122,27 +124,27 @@ class Prometheus:
             headers=(("Content-Type", "text/plain; charset=utf-8"),),
         )
 
-    def _sight(self, call: ApiRequest) -> series.TenantScope:
+    def _tenant_scope(self, call: ApiRequest) -> series.TenantScope:
         """Authorise the request and return the scope of series visible to the caller."""
         call.allow()
         return series.TenantScope(
-            call.identity.project_id, of_all=call.may("telemetry:query:all_projects")
+            call.identity.project_id, of_all=call.is_allowed("telemetry:query:all_projects")
         )
 
     async def query(self, call: ApiRequest) -> Any:
         """Evaluate an expression at a single time."""
-        params = _given(call)
+        params = _request_params(call)
         return await self._answered(
             call, params, arguments.moment(params, self._service.now_us() // 1000)
         )
 
     async def query_range(self, call: ApiRequest) -> Any:
         """Evaluate an expression at each step of a time range."""
-        params = _given(call)
+        params = _request_params(call)
         return await self._answered(call, params, arguments.span(params))
 
     async def _answered(self, call: ApiRequest, params: Given, span: arguments.Span) -> Any:
-        sight, measures = self._sight(call), self._service.measures
+        sight, measures = self._tenant_scope(call), self._service.measures
         timeout_s = (
             min(QUERY_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
             if params.get("timeout")
@@ -181,7 +183,7 @@ class Prometheus:
 
         If `start` or `end` is set, only series with a sample in that range are returned.
         """
-        sight, times = self._sight(call), arguments.times(dict(params))
+        sight, times = self._tenant_scope(call), arguments.times(dict(params))
         match_params = [value for name, value in params if name == "match[]"]
         if len(match_params) > MATCHES_MAX:
             raise QueryRefused(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
@@ -280,7 +282,7 @@ class Prometheus:
         fit, wrong = list[tuple[str, Sent]](), list[str]()
         for sent in remote_write.decoded(call.raw):
             if sent is None:
-                await give_way()
+                await yield_to_others()
                 continue
             accepted, problem = _fit(sent, until_ms)
             if accepted.values:
@@ -384,5 +386,5 @@ def _fields(call: ApiRequest) -> list[tuple[str, str]]:
     return fields
 
 
-def _given(call: ApiRequest) -> Given:
+def _request_params(call: ApiRequest) -> Given:
     return dict(_fields(call))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import Route, RouteTable
 from meterd.prometheus.api import Prometheus
-from meterd.prometheus.fault import refusal
+from meterd.prometheus.fault import error_response
 from meterd.service import Service
 
 PREFIX = "/prometheus"
@@ -38,5 +38,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.series_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal, cross_origin=True),
+        dialect=ApiConventions(error_response, cross_origin=True),
     )

@@ -26,7 +26,7 @@ class QueryFault(Fault):
         self.kind = kind
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Convert a fault into a Prometheus error response."""
     kind = getattr(
         fault, "kind", KINDS.get(fault.status, "internal" if fault.status >= 500 else "bad_data")

@@ -18,7 +18,7 @@ import msgspec
 import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
-from core.cooperative_yield import give_way, in_turns
+from core.cooperative_yield import in_turns, yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
@@ -98,7 +98,7 @@ async def ids_of(
     """
     now_us = service.now_us()
     async with service.database.read() as db:
-        entries = await _known(db, project_id, list(labels_by_digest))
+        entries = await _load_series(db, project_id, list(labels_by_digest))
         series_count = await rows.count(db, SERIES, SERIES.c.project_id == project_id)
     new = [digest for digest in labels_by_digest if digest not in entries][
         : max(0, SERIES_MAX - series_count)
@@ -118,7 +118,7 @@ async def _written_down(
     now_us = service.now_us()
     async with service.database.write() as db:
         # A concurrent request may have created some of the series.
-        existing = await _known(db, project_id, list(labels_by_digest))
+        existing = await _load_series(db, project_id, list(labels_by_digest))
         missing = [digest for digest in labels_by_digest if digest not in existing]
         new_rows = [
             _row(service, project_id, digest, labels_by_digest[digest]) for digest in missing
@@ -162,7 +162,7 @@ def _row(service: Service, project_id: str, digest: str, labels: Labels) -> Row:
     }
 
 
-async def _known(
+async def _load_series(
     db: Connection, project_id: str, digests: Sequence[str]
 ) -> dict[str, CachedSeries]:
     entries: dict[str, CachedSeries] = {}
@@ -253,7 +253,10 @@ async def matching(
     matches: list[Series] = []
     # Store hashes, because this many label sets would burden the garbage collector.
     seen_hashes = set[int]()
-    for source in (_sent(sight, name, resource_labels), _own(sight, name, resource_labels)):
+    for source in (
+        _sent(sight, name, resource_labels),
+        _cloud_source(sight, name, resource_labels),
+    ):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
         for at in range(0, len(ids), AT_ONCE):
@@ -274,7 +277,7 @@ async def matching(
             if len(matches) > FOUND_MAX:
                 text = f"a selector matches more than {FOUND_MAX} series: name more labels"
                 raise QueryRefused(text)
-            await give_way()
+            await yield_to_others()
     return matches
 
 
@@ -293,7 +296,7 @@ def _sent(sight: TenantScope, name: str | None, resource_labels: Labels) -> Sour
     )
 
 
-def _own(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+def _cloud_source(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
     now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))

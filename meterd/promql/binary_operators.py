@@ -80,10 +80,10 @@ def with_number(
         else:
             values = of_numbers(operation, left, right)
             result.append(Row(unnamed(row.labels), values, row.present))
-    return _told(result)
+    return _result_rows(result)
 
 
-def _told(rows: Sequence[Row]) -> list[Row]:
+def _result_rows(rows: Sequence[Row]) -> list[Row]:
     non_empty = [row for row in rows if row.present.any()]
     return united(non_empty, "vector cannot contain metrics with the same labelset")
 
@@ -121,7 +121,7 @@ def of_sets(
             )
             for row in right
         ]
-        return _told([*left, *more])
+        return _result_rows([*left, *more])
     others = {key: _any(rows, steps) for key, rows in _by_signature(right, matching).items()}
     result = []
     for row in left:

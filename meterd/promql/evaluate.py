@@ -255,7 +255,7 @@ class Evaluation:
                 present |= window.end > window.start
         if present.all():
             return []
-        return [Row(_asked_labels(argument), np.ones(len(times)), ~present)]
+        return [Row(_absent_labels(argument), np.ones(len(times)), ~present)]
 
 
 def _called(name: str, arguments: list[Value], times: Times) -> Value:
@@ -305,7 +305,7 @@ def _negative(value: Value) -> Value:
     return -value
 
 
-def _asked_labels(node: Any) -> Labels:
+def _absent_labels(node: Any) -> Labels:
     """Return the labels that a selector constrains with a single equality matcher."""
     node = _bare(node)
     if isinstance(node, parser.MatrixSelector):

@@ -22,7 +22,7 @@ from meterd.alarms.alarms import time_text
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.attribute import integer
 from meterd.alarms.definition import YEAR_S
-from meterd.alarms.fault import invalid, not_built, refusal
+from meterd.alarms.fault import error_response, invalid, not_built
 from meterd.alarms.query import Condition
 from meterd.collection.resource_registry import METRICS, RESOURCES
 from meterd.samples import view
@@ -102,7 +102,9 @@ class Samples:
         """Return one resource by its ID."""
         name = call.variables["resource_id"]
         conditions = [*_then(selection(call)), RESOURCES.c.original_resource_id == name]
-        return _one(call, await self._resources(call, conditions, 1, links=True), "Resource", name)
+        return _first_or_404(
+            call, await self._resources(call, conditions, 1, links=True), "Resource", name
+        )
 
     async def _resources(
         self, call: ApiRequest, conditions: Sequence[Condition], limit: int, *, links: bool
@@ -174,7 +176,7 @@ class Samples:
                 for candidate in await self._newest(call, selected, 1)
                 if candidate["id"] == name
             ]
-        return _one(call, matches, "Sample", name)
+        return _first_or_404(call, matches, "Sample", name)
 
     async def statistics(self, call: ApiRequest) -> list[Row]:
         """Return the statistics of one meter, by group and period."""
@@ -215,7 +217,7 @@ def _among(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[str]:
     return values
 
 
-def _one(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
+def _first_or_404(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
     """Return the first match, or raise 404, which also covers other projects' items."""
     if not matches:
         call.absence_is_open = True
@@ -235,5 +237,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.metric_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refusal),
+        dialect=ApiConventions(error_response),
     )

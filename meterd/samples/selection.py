@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from meterd.alarms.fault import invalid, not_authorized
-from meterd.alarms.query import Condition, asked, time_us
+from meterd.alarms.query import Condition, parse_filters, time_us
 from meterd.collection.resource_registry import METRICS, OURS, RESOURCES
 from meterd.metrics import creator
 from meterd.metrics.resources import CURRENT
@@ -56,7 +56,7 @@ def selection(call: ApiRequest, *allowed: str) -> Selection:
     )
     same_creator = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
     conditions, start_us, stop_us = [is_visible, CURRENT, OURS, same_creator], 0, END_US
-    for raw_field, op, value in asked(call.query):
+    for raw_field, op, value in parse_filters(call.query):
         field = OTHER_NAMES.get(raw_field, raw_field)
         if field == "timestamp" and op in {"gt", "ge"}:
             start_us = min(END_US, max(start_us, time_us(field, value) + (op == "gt")))
@@ -64,7 +64,7 @@ def selection(call: ApiRequest, *allowed: str) -> Selection:
             stop_us = max(0, min(stop_us, time_us(field, value) + (op == "le")))
         elif field == "timestamp" or op != "eq":
             raise invalid("op", op, f"unimplemented operator for {field[:80]}")
-        elif field == "project_id" and value != caller_project and not call.may(call.rule):
+        elif field == "project_id" and value != caller_project and not call.is_allowed(call.rule):
             raise not_authorized("project", value)
         else:
             conditions.append(_column(field) == value)

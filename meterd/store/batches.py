@@ -73,7 +73,7 @@ class RingBatches:
         self._objects = StoreObjects(store, ACCOUNT)
         self._keep_s = 0  # Retention specified by the most recent batch.
 
-    async def keep(self, batch: SignedBatch) -> None:
+    async def store(self, batch: SignedBatch) -> None:
         """Store a batch idempotently.
 
         Raises:
@@ -88,7 +88,7 @@ class RingBatches:
             await self._objects.add(room, name, batch.raw, "batch")
         except NotFound:
             await self._objects.make(room, None)
-            await self.keep(batch)
+            await self.store(batch)
         except PreconditionFailed:
             log.debug("a batch came again")
 

@@ -130,7 +130,7 @@ class Compactor:
             all_parts = (
                 part
                 for key in keys
-                for part in _known_parts(key, located[key], now_ns, oldest=oldest)
+                for part in _located_parts(key, located[key], now_ns, oldest=oldest)
             )
             for parts in grouped((part, _points(part)) for part in all_parts):
                 references = [reference for _, references in parts for reference in references]
@@ -186,18 +186,18 @@ def _useless(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -
     return [
         name
         for name in listed
-        if name not in referenced and (name in before or abs(now_us - _made_us(name)) >= LOST_US)
+        if name not in referenced and (name in before or abs(now_us - _created_us(name)) >= LOST_US)
     ]
 
 
-def _made_us(name: str) -> int:
+def _created_us(name: str) -> int:
     return int(name.removeprefix(BLOCKS).partition("-")[0], 16)
 
 
 _Known = tuple[Part, tuple[Reference, ...]]
 
 
-def _known_parts(key: bytes, located: Located, now_ns: int, *, oldest: bool) -> Iterator[_Known]:
+def _located_parts(key: bytes, located: Located, now_ns: int, *, oldest: bool) -> Iterator[_Known]:
     """Yield the parts of a metric, each with the references to its chunks."""
     where = located.references
     chunks = [reference.chunk for reference in where]

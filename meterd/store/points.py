@@ -79,12 +79,12 @@ class RingPoints:
             try:
                 series_by_key = await self._read(view, keys, start_ns, stop_ns)
             except NotFound:
-                await self._look_anew()
+                await self._reload_manifest()
                 continue
             return {id_of(key): series for key, series in series_by_key.items()}
         raise _too_busy()
 
-    async def _look_anew(self) -> None:
+    async def _reload_manifest(self) -> None:
         """Reload the manifest after a read found a block missing.
 
         Another process replaced the block long ago, and no log entry since then has triggered a
@@ -131,7 +131,7 @@ class RingPoints:
             try:
                 last_by_key = await self._newest(view, keys)
             except NotFound:
-                await self._look_anew()
+                await self._reload_manifest()
                 continue
             return {id_of(key): last_by_key[key] for key in keys if key in last_by_key}
         raise _too_busy()
@@ -164,7 +164,7 @@ class RingPoints:
                     ids += [id_of(metric_key) for metric_key in keys if metric_key in newest]
                     key = keys[-1]
             except NotFound:
-                await self._look_anew()
+                await self._reload_manifest()
                 continue
             return ids[:limit]
         raise _too_busy()

@@ -91,7 +91,7 @@ def _remove_far_end(link: Link) -> None:
 def add_link(space: str, link: Link) -> None:
     """Create an interface. The calling thread must be in the machine's namespace."""
     if link.kind == TAP:
-        within(space, lambda: tap.make(link.name))
+        within(space, lambda: tap.create(link.name))
         return
     if link.kind == VETH:
         _remove_far_end(link)
@@ -277,7 +277,7 @@ def announced(steps: list[Step]) -> list[tuple[str, str]]:
     return announcements
 
 
-def make_links(steps: list[AddLink]) -> list[tuple[Step, str]]:
+def create_links(steps: list[AddLink]) -> list[tuple[Step, str]]:
     """Create interfaces from a thread in the machine's namespace.
 
     Return each failed step with its error message.

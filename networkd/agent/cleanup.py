@@ -29,7 +29,7 @@ async def remove_all(env: Env, host: str) -> list[str]:
     """Remove all network state of a host and return a message for each failure."""
     await Dnsmasqs(env, host).stop_all()
     failed = []
-    for name in reversed(netns.named(host)):
+    for name in reversed(netns.list_namespaces(host)):
         try:
             await netns.remove(name)
         except RingstackError as error:

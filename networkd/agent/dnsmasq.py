@@ -78,7 +78,7 @@ def parse_leases(text: str) -> set[tuple[str, str]]:
     return {(row[1], row[2]) for row in rows if len(row) == 5 and row[1].count(":") == 5}
 
 
-def of_nobody(text: str, assignments: Iterable[tuple[str, str]]) -> set[str]:
+def orphaned_leases(text: str, assignments: Iterable[tuple[str, str]]) -> set[str]:
     """Return the leased IPv4 and IPv6 addresses that no longer have an owner."""
     rows = (line.split() for line in text.splitlines())
     return {row[2] for row in rows if len(row) == 5} - {address for _, address in assignments}
@@ -137,7 +137,7 @@ class Dnsmasqs:
         # Services that were running after the last pass.
         self._running: frozenset[str] = frozenset()
 
-    def _must_begin_anew(self, service: Service, *, full: bool) -> bool:
+    def _needs_restart(self, service: Service, *, full: bool) -> bool:
         """Return True if the configuration changed, a lease is stale or the namespace is gone."""
         directory = self._root / service.id
         pid = process_of(directory)
@@ -151,7 +151,7 @@ class Dnsmasqs:
         """Return the addresses whose leases must be removed."""
         text = text_of(self._root / service.id / LEASES)
         conflicting = in_the_way(parse_leases(text), service.leases)
-        return conflicting | of_nobody(text, service.leases) if full else conflicting
+        return conflicting | orphaned_leases(text, service.leases) if full else conflicting
 
     def _write(self, service: Service) -> str:
         """Write the changed files and return a digest of those that SIGHUP reloads."""
@@ -174,7 +174,7 @@ class Dnsmasqs:
             shutil.rmtree(self._root / service_id, ignore_errors=True)
         for service in services.values():
             try:
-                await self._settle_one(service, full=full)
+                await self._reconcile_service(service, full=full)
             except (RingstackError, OSError) as error:
                 faults[service.id] = f"dnsmasq: {error}"
         self._running = frozenset(services.keys() - faults.keys())
@@ -192,8 +192,8 @@ class Dnsmasqs:
             return {path.name for path in self._root.iterdir() if path.is_dir()}
         return set()
 
-    async def _settle_one(self, service: Service, *, full: bool) -> None:
-        if await self._env.offload(partial(self._must_begin_anew, service, full=full)):
+    async def _reconcile_service(self, service: Service, *, full: bool) -> None:
+        if await self._env.offload(partial(self._needs_restart, service, full=full)):
             await self.stop(service.id)
         files = await self._env.offload(lambda: self._write(service))
         pid, read = process_of(self._root / service.id), self._root / service.id / READ

@@ -15,7 +15,7 @@ from core.runtime import netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
 from networkd.agent.flows import Flows
-from networkd.agent.kernel import Kernel, what
+from networkd.agent.kernel import Kernel, describe_step
 from networkd.agent.metadata import Metadata
 from networkd.contract import HostReport
 from networkd.plan import host_firewall, underlay
@@ -62,12 +62,12 @@ class Host:
         if self._metadata is not None:
             faults |= await self._metadata.settle(plan.listeners)
         if full or plan.nat != self._nat:
-            faults |= await self._let_out(plan)
+            faults |= await self._allow_egress(plan)
         self._end_flows(plan)
         await self._remove_spaces(plan)
         return faults | self._flows.faults
 
-    async def _let_out(self, plan: Plan) -> dict[str, str]:
+    async def _allow_egress(self, plan: Plan) -> dict[str, str]:
         """Make other firewalls' chains accept the traffic that the machine translates."""
         try:
             if plan.nat or self._nat != plan.nat:
@@ -157,12 +157,13 @@ class Host:
         self.steps += len(making) + len(wiring)
         # If an object has several failures, keep the first, which is the most informative.
         failed |= {
-            step.owner or step.space: f"{what(step)}: {error}" for step, error in wrong[::-1]
+            step.owner or step.space: f"{describe_step(step)}: {error}"
+            for step, error in wrong[::-1]
         }
         return failed, len(making) + len(wiring)
 
     async def _remove_spaces(self, plan: Plan) -> None:
-        for name in netns.named(self._host_space):
+        for name in netns.list_namespaces(self._host_space):
             if name not in plan.spaces:
                 self._kernel.forget(name)
                 for by_namespace in (self._settled, self._seen, self._ruled):

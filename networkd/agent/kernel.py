@@ -70,7 +70,7 @@ class Kernel:
 
             def work() -> ObservedNamespace:
                 self._changes.begin(desired.name)
-                return observe.seen(tuple(desired.settings), devices)
+                return observe.read_namespace(tuple(desired.settings), devices)
 
             return inside.within(desired.name, work)
 
@@ -123,7 +123,7 @@ class Kernel:
         Any change since the last observation counts, regardless of its cause.
         """
         looked_at = list(spaces)
-        return await self._env.offload(lambda: list(filter(self._changes.heard, looked_at)))
+        return await self._env.offload(lambda: list(filter(self._changes.has_changed, looked_at)))
 
     async def disturbed(self, spaces: Iterable[Space]) -> list[str]:
         """Return the namespaces that are gone or whose rules or settings were altered."""
@@ -172,7 +172,7 @@ class Kernel:
     async def do(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
         """Execute steps in order and return each failed step with its error message."""
         failed: list[tuple[Step, str]] = []
-        for (kind, space), group in groupby(steps, _place):
+        for (kind, space), group in groupby(steps, _batch_key):
             if kind == "rules":
                 for step in group:
                     failed += await self._replace(step)
@@ -187,7 +187,7 @@ class Kernel:
         try:
             if kind == "links":
                 link_steps = [step for step in steps if isinstance(step, AddLink)]
-                return await self._env.offload(lambda: apply.make_links(link_steps))
+                return await self._env.offload(lambda: apply.create_links(link_steps))
             work = partial(apply.perform_all, steps)
             if space == MACHINE:
                 return await self._env.offload(work)
@@ -242,7 +242,7 @@ class Kernel:
         return []
 
 
-def _place(step: Step) -> tuple[str, str]:
+def _batch_key(step: Step) -> tuple[str, str]:
     """Return the key by which consecutive steps are batched."""
     if isinstance(step, Rules):
         return "rules", step.space
@@ -253,7 +253,7 @@ def _place(step: Step) -> tuple[str, str]:
     return "inside", step.space
 
 
-def what(step: Step) -> str:
+def describe_step(step: Step) -> str:
     """Return a short description of a step for error messages."""
     name = getattr(step, "name", "") or getattr(step, "link", "")
     name = getattr(name, "name", name)

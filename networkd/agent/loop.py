@@ -35,7 +35,7 @@ LOOK_S = 5.0  # Interval between checks for external changes.
 RETRY_S, RETRY_MAX_S = 0.2, 5.0
 
 
-def give_back() -> None:
+def release_memory() -> None:
     """Return freed memory to the system.
 
     The kernel's replies are large and are discarded after each pass.
@@ -127,7 +127,7 @@ class Loop:
             self._changed.clear()
             await self._round(full=full)
             if full:
-                give_back()
+                release_memory()
             self._shown |= {
                 "network_faults": float(len(self.faults)),
                 "network_steps": float(self._host.steps),
@@ -181,9 +181,9 @@ class Loop:
         report = msgspec.structs.replace(report, kept=self._memory.kept)
         if report != self._report:
             self._report = report
-            await self._tell()
+            await self._send_report()
 
-    async def _tell(self) -> None:
+    async def _send_report(self) -> None:
         if self._report is not None:
             # The next heartbeat resends the report.
             with contextlib.suppress(RingstackError):
@@ -194,4 +194,4 @@ class Loop:
         while True:
             await asyncio.sleep(LIFE_S)
             self._host.bound_logs()
-            await self._tell()
+            await self._send_report()

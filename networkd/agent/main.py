@@ -53,7 +53,7 @@ async def serve(data: Path) -> None:
         missing = prerequisites.missing()
     if stop.is_set():
         return
-    if problem := prerequisites.make_room():
+    if problem := prerequisites.raise_neighbour_limits():
         log.warning("%s", problem)
     # Imported late, because the netlink library costs 0.1 s and 12 MB.
     from networkd.agent.host import Host

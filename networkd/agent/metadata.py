@@ -154,7 +154,7 @@ class Metadata:
             async with asyncio.timeout(READ_S):
                 body = await request.body.read_all(BODY_BYTES_MAX)
             async with places, self._free:
-                return await self._ask(port_id, request, body)
+                return await self._forward(port_id, request, body)
         except TimeoutError:
             return plain(408, "the question took too long to come")
         except Unavailable as error:
@@ -166,7 +166,7 @@ class Metadata:
             self._asking[port_id] -= 1
             self._asking += Counter()  # Drop the entries whose count is zero.
 
-    async def _ask(self, port_id: str, request: Request, body: bytes) -> Response:
+    async def _forward(self, port_id: str, request: Request, body: bytes) -> Response:
         method = "GET" if request.method == "HEAD" else request.method
         path = f"/compute/metadata/{port_id}{request.path}"
         # A signal to a stack, which carries its own secret in the path.

@@ -130,7 +130,7 @@ def settings(keys: Iterable[str]) -> dict[str, str]:
     return values
 
 
-def seen(
+def read_namespace(
     keys: Iterable[str], devices: Mapping[int, str] = MappingProxyType({})
 ) -> ObservedNamespace:
     """Return the state of the calling thread's namespace, except its rules.

@@ -25,7 +25,7 @@ ROOM = {"gc_thresh2": 1 << 15, "gc_thresh3": 1 << 16}
 BRIDGE_FILTER = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
 
 
-def make_room(settings: Path = NEIGHBOURS) -> str:
+def raise_neighbour_limits(settings: Path = NEIGHBOURS) -> str:
     """Raise the kernel's neighbour table limits to cover all guests together.
 
     The machine has one table for all namespaces. A guest can make its router resolve one address

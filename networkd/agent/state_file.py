@@ -12,7 +12,7 @@ import msgspec
 
 from core.real import write_durably
 from networkd.contract import HostState, RetainedPort
-from networkd.plan.retained_ports import own_part, strange, with_kept
+from networkd.plan.retained_ports import local_part, strange, with_retained
 
 log = logging.getLogger("ringstack.network")
 
@@ -39,12 +39,12 @@ class Memory:
 
     def complete(self, state: HostState) -> HostState:
         """Return the desired state plus local resources that were not explicitly removed."""
-        completed = with_kept(state, self._has)
+        completed = with_retained(state, self._has)
         self.kept, before = strange(completed, state), self.kept
         if self.kept.keys() - before.keys():
             unknown = ", ".join(sorted(completed.own - state.own))
             log.warning("the API knows nothing of %s: they stay as they are", unknown)
-        self._has = own_part(completed)
+        self._has = local_part(completed)
         raw = msgspec.json.encode(self._has)
         if raw != self._raw:
             try:

@@ -28,7 +28,7 @@ def opened(name: str, flags: int = IFF_TAP | IFF_NO_PI) -> int:
     return file
 
 
-def make(name: str) -> None:
+def create(name: str) -> None:
     """Create a persistent tap, initially down, in the calling thread's namespace.
 
     Raises:

@@ -87,10 +87,10 @@ class Changes:
         """
         if space not in self._sockets:
             self._sockets[space] = _socket(CHANGES)
-        while self.heard(space):
+        while self.has_changed(space):
             pass
 
-    def heard(self, space: str) -> bool:
+    def has_changed(self, space: str) -> bool:
         """Return True if an event has arrived since `begin` or the previous call."""
         try:
             return space in self._sockets and bool(self._sockets[space].recv(1 << 16))

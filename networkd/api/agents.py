@@ -13,7 +13,7 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.api.listing import View, asked, page
+from networkd.api.listing import View, page, parse_list_query
 from networkd.api.resource import Resource, listed
 from networkd.converters import boolean, text, uuid
 from networkd.db import networks, ports, routers
@@ -132,7 +132,7 @@ class Agents:
 
     async def _agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
         name = call.variables["id"]
-        if not call.may("get_agent"):
+        if not call.is_allowed("get_agent"):
             call.absence_is_open = True
             raise absent("Agent", name)
         call.allow()
@@ -144,9 +144,11 @@ class Agents:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List agents. The list is empty if the caller may not see agents."""
         call.allowed = True
-        query = asked(call.query.fields, ATTRIBUTES)
+        query = parse_list_query(call.query.fields, ATTRIBUTES)
         async with self._service.database.read() as db:
-            agent_rows = await hosts.agents(db, self._service) if call.may("get_agent") else []
+            agent_rows = (
+                await hosts.agents(db, self._service) if call.is_allowed("get_agent") else []
+            )
         views = [view_of(row) for row in agent_rows]
         return listed(call, "agents", page(views, query))
 
@@ -211,7 +213,7 @@ class Agents:
             if not (agent["admin_state_up"] and agent["_alive"]):
                 raise NetworkFault(404, "InvalidL3Agent", f"Agent {agent['id']} is not usable.")
             async with changing(db, self._service, "router", name):
-                await agent_scheduler.place_router(db, row, agent["host"])
+                await agent_scheduler.assign_router(db, row, agent["host"])
         return NULL
 
     async def drop_router(self, call: ApiRequest) -> None:
@@ -231,7 +233,7 @@ class Agents:
                 if candidate != row["host"]
             ]
             async with changing(db, self._service, "router", name):
-                await agent_scheduler.place_router(db, row, others[0] if others else "")
+                await agent_scheduler.assign_router(db, row, others[0] if others else "")
 
     async def of_router(self, call: ApiRequest) -> dict[str, Any]:
         """List the L3 agent that hosts a router."""
@@ -253,7 +255,7 @@ class Agents:
         dhcp_ports = await rows.filter_by(
             db, port.port, network_id=network_id, device_owner=ports.DHCP
         )
-        return {row["host"] for row in dhcp_ports} | await agent_scheduler.given_hosts(
+        return {row["host"] for row in dhcp_ports} | await agent_scheduler.assigned_hosts(
             db, network_id
         )
 

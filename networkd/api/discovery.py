@@ -6,7 +6,7 @@ from typing import Any
 
 from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
-from networkd.api.extensions import EXTENSIONS, shown
+from networkd.api.extensions import EXTENSIONS, extension_view
 from networkd.fault import NetworkFault
 
 COLLECTIONS = {
@@ -61,7 +61,7 @@ class Discovery:
     async def extensions(self, call: ApiRequest) -> dict[str, Any]:
         """List the implemented extensions."""
         del call
-        return {"extensions": [shown(alias) for alias in EXTENSIONS]}
+        return {"extensions": [extension_view(alias) for alias in EXTENSIONS]}
 
     async def extension(self, call: ApiRequest) -> dict[str, Any]:
         """Return one extension by its alias."""
@@ -70,4 +70,4 @@ class Discovery:
             raise NetworkFault(
                 404, "HTTPNotFound", f"Extension with alias {alias[:80]} does not exist"
             )
-        return {"extension": shown(alias)}
+        return {"extension": extension_view(alias)}

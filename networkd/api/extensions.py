@@ -85,7 +85,7 @@ EXTENSIONS: dict[str, tuple[str, str]] = {
 }
 
 
-def shown(alias: str) -> dict[str, Any]:
+def extension_view(alias: str) -> dict[str, Any]:
     """Return the API representation of an extension."""
     name, description = EXTENSIONS[alias]
     return {

@@ -185,9 +185,11 @@ class FloatingIps(Resource):
             return InternalTarget()
         inner = await ports.get(db, port_id)
         is_owned = inner["project_id"] in {row["project_id"], context.identity.project_id}
-        if not is_owned and not context.may("context_is_admin"):
+        if not is_owned and not context.is_allowed("context_is_admin"):
             home = await networks.get(db, inner["network_id"])
-            if not context.may("get_port", of={**inner, "network:project_id": home["project_id"]}):
+            if not context.is_allowed(
+                "get_port", of={**inner, "network:project_id": home["project_id"]}
+            ):
                 raise absent("Port", port_id)
             raise bad(
                 f"Cannot process floating IP association with port {port_id}, since that is owned by a different project"
@@ -320,7 +322,7 @@ class Forwardings(Resource):
     async def _parent(self, db: Connection, context: RequestContext) -> Row:
         name = context.variables["floatingip_id"]
         row = await rows.by_id(db, router.floatingip, name)
-        if row is None or not context.may("get_floatingip", of=row):
+        if row is None or not context.is_allowed("get_floatingip", of=row):
             raise absent("Floating IP", name)
         return row
 
@@ -354,7 +356,7 @@ class Forwardings(Resource):
         """
         inner = await ports.get(db, row["internal_port_id"])
         is_owned = inner["project_id"] in {parent["project_id"], context.identity.project_id}
-        if not is_owned and not context.may("context_is_admin"):
+        if not is_owned and not context.is_allowed("context_is_admin"):
             raise absent("Port", inner["id"])
         port_addresses = (await ports.addresses_of(db, [inner["id"]])).get(inner["id"], [])
         requested_address = row.get("internal_ip_address")

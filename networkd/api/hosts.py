@@ -28,7 +28,7 @@ LOOK_EVERY_S = 300.0
 LOOKS_AT_ONCE = 2
 
 
-class Seen(NamedTuple):
+class CachedSnapshot(NamedTuple):
     """The parts of a `networkd.hostsync.hosts.HostSnapshot` needed to detect changes."""
 
     version: str
@@ -42,7 +42,7 @@ class Hosts:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._seen: dict[str, Seen] = {}
+        self._seen: dict[str, CachedSnapshot] = {}
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
         self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # By host.
 
@@ -79,7 +79,7 @@ class Hosts:
         alone = self._service.database.sqlite
         while True:
             mark, began = changes.feed.mark, loop.time()
-            if not await self._is_known(name, known_version):
+            if not await self._is_current(name, known_version):
                 desired = await self._look(name)
                 if desired.version != known_version:
                     return ApiResponse(msgspec.json.encode(desired))
@@ -88,7 +88,7 @@ class Hosts:
             await changes.feed.wait(left_s if alone else min(left_s, AGAIN_S), mark)
             left_s -= loop.time() - began
 
-    async def _is_known(self, name: str, version: str | None) -> bool:
+    async def _is_current(self, name: str, version: str | None) -> bool:
         """Return True if the change log shows that a host's version is still current."""
         cached = self._seen.get(name)
         if (
@@ -105,7 +105,7 @@ class Hosts:
         Concurrency is limited, because each build is slow and one change may affect all hosts.
         """
         async with self._looking, self._service.database.read() as db:
-            if not await hosts.is_known(db, name):
+            if not await hosts.has_reported(db, name):
                 raise absent("Host", name)
             snapshot = await hosts.look(db, self._service, name)
         # Do this before writing the rows. Otherwise a report on the previous version could treat
@@ -115,7 +115,9 @@ class Hosts:
             async with self._service.database.write() as db:
                 await sent_state.remember(db, name, snapshot.state.own)
         until_s = asyncio.get_running_loop().time() + LOOK_EVERY_S
-        self._seen[name] = Seen(snapshot.state.version, snapshot.things, snapshot.number, until_s)
+        self._seen[name] = CachedSnapshot(
+            snapshot.state.version, snapshot.things, snapshot.number, until_s
+        )
         return snapshot.state
 
     async def report(self, call: ApiRequest) -> None:

@@ -51,7 +51,7 @@ def truth(text: str, name: str) -> bool:
     )
 
 
-def asked(fields: Fields, attribute_names: Iterable[str]) -> ListQuery:
+def parse_list_query(fields: Fields, attribute_names: Iterable[str]) -> ListQuery:
     """Parse the query of a list request for a resource with the given attributes.
 
     Raises:
@@ -109,7 +109,7 @@ def _sorts(fields: Fields, names: frozenset[str]) -> tuple[tuple[str, bool], ...
     return tuple(descending_by_key.items())
 
 
-def fits(view: View, query: ListQuery) -> bool:
+def matches_filters(view: View, query: ListQuery) -> bool:
     """Return True if a view passes all filters of the query."""
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
@@ -177,7 +177,7 @@ def page(views: Iterable[View], query: ListQuery) -> Page:
     Raises:
         Fault: 404 if the marker is not found.
     """
-    matches = [view for view in views if fits(view, query)]
+    matches = [view for view in views if matches_filters(view, query)]
     matches.sort(key=lambda view: str(view.get("id", "")))
     for name, descending in reversed(query.sorts):
         matches.sort(key=lambda view: _order(view.get(name)), reverse=descending)

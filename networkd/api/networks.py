@@ -76,10 +76,10 @@ class Networks(Resource):
         "vlan_transparent": Attribute(optional(nothing_but(False)), put=False),
     }
 
-    def sight(self, context: RequestContext) -> Conditions:
+    def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return the visibility conditions: the caller's, shared and external networks."""
         table = self.table
-        return [*super().sight(context), table.c.shared, table.c.external]
+        return [*super().visibility_conditions(context), table.c.shared, table.c.external]
 
     async def shown(self, db: Connection, network_rows: list[Row]) -> list[View]:
         """Render networks with their subnet IDs and the status that hosts report."""

@@ -15,7 +15,7 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.api.listing import View, asked, page
+from networkd.api.listing import View, page, parse_list_query
 from networkd.api.resource import listed
 from networkd.db import networks, ports
 from networkd.ipam.addresses import number
@@ -49,7 +49,7 @@ class Overview:
     async def zones(self, call: ApiRequest) -> dict[str, Any]:
         """List the single availability zone, once for networks and once for routers."""
         call.allow()
-        query = asked(call.query.fields, ("name", "resource", "state"))
+        query = parse_list_query(call.query.fields, ("name", "resource", "state"))
         views = [
             {"name": ZONE, "resource": resource, "state": "available"}
             for resource in ("network", "router")
@@ -59,7 +59,7 @@ class Overview:
     async def providers(self, call: ApiRequest) -> dict[str, Any]:
         """List the single service provider, which implements routers."""
         call.allow()
-        query = asked(call.query.fields, ("service_type", "name", "default"))
+        query = parse_list_query(call.query.fields, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
         return listed(call, "service_providers", page([dict(view) for view in views], query))
 
@@ -68,9 +68,9 @@ class Overview:
         call.allowed = True
         fields = [pair for pair in call.query.fields if pair[0] != "ip_version"]
         versions = {value for name, value in call.query.fields if name == "ip_version"}
-        query = asked(fields, FILTERS)
+        query = parse_list_query(fields, FILTERS)
         async with self._service.database.read() as db:
-            allowed = call.may("get_network_ip_availability")
+            allowed = call.is_allowed("get_network_ip_availability")
             network_rows = await rows.filter_by(db, networks.TABLE) if allowed else []
             views = [await self._view(db, row, versions) for row in network_rows]
         return listed(call, "network_ip_availabilities", page(views, query))

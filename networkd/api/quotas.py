@@ -60,7 +60,7 @@ class Quotas:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
             statement = sa.select(quotas.LIMITS.c.project_id).distinct()
-            if not call.may("context_is_admin"):
+            if not call.is_allowed("context_is_admin"):
                 statement = statement.where(quotas.LIMITS.c.project_id == call.identity.project_id)
             names = sorted(str(name) for name in (await db.execute(statement)).scalars())
             views = [

@@ -23,7 +23,7 @@ from core.cooperative_yield import in_turns
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.api.listing import Page, View, asked, chosen, page, truth
+from networkd.api.listing import Page, View, chosen, page, parse_list_query, truth
 from networkd.converters import SHOWN_ONLY, Attribute, array, decoded, plain, text
 from networkd.db import quotas
 from networkd.fault import NetworkFault, absent, bad, malformed
@@ -131,7 +131,7 @@ class Resource:
 
     # Hooks for subclasses.
 
-    def sight(self, context: RequestContext) -> Conditions:
+    def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return SQL conditions, to be ORed, for rows that a non-administrator may see.
 
         Policy makes the final decision.
@@ -184,7 +184,7 @@ class Resource:
 
     def permit(self, context: RequestContext, rule: str, target: Mapping[str, Any]) -> None:
         """Enforce a policy rule, raising a 403 fault if it denies the request."""
-        if not context.may(rule, of=target):
+        if not context.is_allowed(rule, of=target):
             raise NetworkFault(403, "PolicyNotAuthorized", f"rule:{rule} is disallowed by policy")
         context.allowed = True
 
@@ -236,7 +236,7 @@ class Resource:
                 repr(view.get("_target")),
             )
             if about not in decisions:
-                decisions[about] = context.may(rule, of=target)
+                decisions[about] = context.is_allowed(rule, of=target)
             return decisions[about]
 
         if not may(f"get_{self.about}"):
@@ -298,11 +298,11 @@ class Resource:
         """Return one page of the resources that the caller may see."""
         call.allowed = True
         attribute_names = self.known()
-        query = asked(call.query.fields, attribute_names)
+        query = parse_list_query(call.query.fields, attribute_names)
         await self.prepare(call)
         conditions = list(self.within(call))
-        if not call.may("context_is_admin"):
-            conditions.append(sa.or_(*self.sight(call)))
+        if not call.is_allowed("context_is_admin"):
+            conditions.append(sa.or_(*self.visibility_conditions(call)))
         for name, values in query.filters.items():
             column = "project_id" if name == "tenant_id" else name
             if column in {"id", "project_id", *self.pushed}:
@@ -367,7 +367,7 @@ class Resource:
         if set(item) == {self.singular} and isinstance(item[self.singular], dict):
             item = item[self.singular]  # Legacy format of bulk requests.
         body = dict(item)
-        project_id = own_project(call, body)
+        project_id = pop_owner_project(call, body)
         values = decoded(self.attributes, body, new=True)
         values["project_id"] = project_id
         return values, list(body)
@@ -445,7 +445,7 @@ def _object(value: Any, where: str) -> None:
     assert isinstance(value, dict), "bodies are objects"
 
 
-def own_project(context: RequestContext, body: dict[str, Any]) -> str:
+def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
     """Remove `project_id` and `tenant_id` from a body and return the owning project.
 
     Raises:
@@ -465,7 +465,7 @@ def own_project(context: RequestContext, body: dict[str, Any]) -> str:
     if not isinstance(project_id, str) or not PROJECT.fullmatch(project_id):
         raise malformed("Invalid input for project_id: it is not the id of a project.")
     if project_id != caller_project and not (
-        context.may("context_is_admin") or context.may("service_api")
+        context.is_allowed("context_is_admin") or context.is_allowed("service_api")
     ):
         raise malformed(
             "Specifying 'project_id' or 'tenant_id' other than the authenticated project in request"

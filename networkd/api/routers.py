@@ -216,7 +216,7 @@ class Routers(Resource):
         by port.
         """
         home = await networks.get(db, network_id)
-        if home["project_id"] != context.identity.project_id and not context.may(
+        if home["project_id"] != context.identity.project_id and not context.is_allowed(
             "context_is_admin"
         ):
             raise bad(
@@ -249,7 +249,7 @@ class Routers(Resource):
                 subnet_ids = [subnet_id]
             else:
                 interface_port = await ports.get(db, port_id or "")
-                if interface_port["project_id"] != row["project_id"] and not call.may(
+                if interface_port["project_id"] != row["project_id"] and not call.is_allowed(
                     "context_is_admin"
                 ):
                     raise absent("Port", interface_port["id"])
@@ -261,7 +261,7 @@ class Routers(Resource):
                         db, self.service, network_id, interface_port["host"]
                     )
             await touch(db, self.service, self.table, row["id"])
-        return _told(row, interface_port, subnet_ids)
+        return _interface_view(row, interface_port, subnet_ids)
 
     async def remove_interface(self, call: ApiRequest) -> dict[str, Any]:
         """Remove a router interface identified by subnet, port or both."""
@@ -290,7 +290,7 @@ class Routers(Resource):
                 else:
                     await routers.remove_subnet(db, row, leg, gone[0])
                 await touch(db, self.service, self.table, row["id"])
-                return _told(row, leg.port, gone)
+                return _interface_view(row, leg.port, gone)
             if port_id:
                 raise NetworkFault(
                     404,
@@ -340,7 +340,7 @@ def _route(route: dict[str, str]) -> tuple[Net, str]:
     return ipaddress.ip_network(route["destination"]), route["nexthop"]
 
 
-def _told(row: Row, leg: Row, subnet_ids: list[str]) -> dict[str, Any]:
+def _interface_view(row: Row, leg: Row, subnet_ids: list[str]) -> dict[str, Any]:
     return {
         "id": row["id"],
         "project_id": row["project_id"],

@@ -149,7 +149,7 @@ class SecurityGroups(Resource):
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a security group and the rules that reference it as their remote group."""
-        if row["is_default"] and not context.may("context_is_admin"):
+        if row["is_default"] and not context.is_allowed("context_is_admin"):
             raise in_use(
                 "SecurityGroupCannotRemoveDefault",
                 "Insufficient rights for removing default security group.",
@@ -238,7 +238,7 @@ class SecurityGroupRules(Resource):
         about = ("security_group", name)
         if about not in context.known:
             group = await security_groups.get(db, name)
-            if not context.may("get_security_group", of=group):
+            if not context.is_allowed("get_security_group", of=group):
                 raise absent("Security group", group["id"])
             context.known[about] = group
         return context.known[about]
@@ -248,7 +248,7 @@ class SecurityGroupRules(Resource):
         if about in context.known:
             return
         row = await rows.by_id(db, security_group.address_group, name)
-        if row is None or not context.may("get_address_group", of=row):
+        if row is None or not context.is_allowed("get_address_group", of=row):
             raise absent("Address group", name)
         context.known[about] = row
 

@@ -79,9 +79,9 @@ class SubnetPools(Resource):
             Route("PUT", f"{single}/remove_prefixes", "remove_prefixes", self.take, 200, _any),
         ]
 
-    def sight(self, context: RequestContext) -> Conditions:
+    def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return the visibility conditions: the caller's pools and shared pools."""
-        return [*super().sight(context), self.table.c.shared]
+        return [*super().visibility_conditions(context), self.table.c.shared]
 
     async def shown(self, db: Connection, pool_rows: list[Row]) -> list[View]:
         del db

@@ -90,7 +90,7 @@ class Subnets(Resource):
         """
         return super().known() - {"prefixlen", "use_default_subnetpool"}
 
-    def sight(self, context: RequestContext) -> Conditions:
+    def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return the visibility conditions for subnets.
 
         A caller sees its own subnets and all subnets on its own, shared or external networks.
@@ -100,7 +100,10 @@ class Subnets(Resource):
         visible_networks = sa.select(table.c.id).where(
             sa.or_(is_owned, table.c.shared, table.c.external)
         )
-        return [*super().sight(context), self.table.c.network_id.in_(visible_networks)]
+        return [
+            *super().visibility_conditions(context),
+            self.table.c.network_id.in_(visible_networks),
+        ]
 
     async def shown(self, db: Connection, subnet_rows: list[Row]) -> list[View]:
         """Render subnets with the policy attributes of their networks."""
@@ -165,7 +168,7 @@ class Subnets(Resource):
         if pool is not None and not (
             pool["shared"]
             or pool["project_id"] == context.identity.project_id
-            or context.may("context_is_admin")
+            or context.is_allowed("context_is_admin")
         ):
             raise absent("Subnet pool", pool["id"])
         if pool is None and values["cidr"] is None:
@@ -191,7 +194,7 @@ class Subnets(Resource):
             else default_pools(net, gateway),
         }
         await rows.insert(db, self.table, row)
-        await subnets.add_own_addresses(db, self.service, row)
+        await subnets.add_automatic_addresses(db, self.service, row)
         if home["external"]:
             await routers.address_gateways(db, row)
         return str(row["id"])

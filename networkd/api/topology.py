@@ -69,7 +69,7 @@ class Topology:
                 outside, pools = await self._requirements(db)
                 if dry:
                     return self._told(name, "dry-run=pass")
-                topology_row = await self._make(db, call, name, (outside, pools))
+                topology_row = await self._create(db, call, name, (outside, pools))
             return self._told(name, "dry-run=pass" if dry else topology_row["network_id"])
 
     async def _made(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
@@ -109,7 +109,7 @@ class Topology:
             f"Deployment error: {reason}.",
         )
 
-    async def _make(
+    async def _create(
         self, db: Connection, call: ApiRequest, name: str, requirements: tuple[Row, list[Row]]
     ) -> Row:
         outside, pools = requirements

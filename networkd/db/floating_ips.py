@@ -66,7 +66,7 @@ async def outside_port(
             network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE
         )
         try:
-            port_row, choices = await ports.make(db, service, port_request)
+            port_row, choices = await ports.create(db, service, port_request)
         except NetworkFault as fault:
             if fault.kind != "IpAddressGenerationFailure" or number == len(requests) - 1:
                 raise

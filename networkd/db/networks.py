@@ -31,7 +31,7 @@ async def get(db: Connection, network_id: str) -> Row:
 
 def may_see(context: RequestContext, row: Row) -> bool:
     """Return True if the caller may see a network."""
-    return context.may("get_network", of={**row, "router:external": row["external"]})
+    return context.is_allowed("get_network", of={**row, "router:external": row["external"]})
 
 
 async def carried(db: Connection) -> dict[str, int]:

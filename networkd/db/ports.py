@@ -256,7 +256,9 @@ def blank(service: Service, request: PortRequest) -> Row:
     }
 
 
-async def make(db: Connection, service: Service, request: PortRequest) -> tuple[Row, list[Choice]]:
+async def create(
+    db: Connection, service: Service, request: PortRequest
+) -> tuple[Row, list[Choice]]:
     """Create a service port and return its row and addresses.
 
     Raises:
@@ -289,11 +291,11 @@ async def drop(db: Connection, port_id: str) -> None:
     await change_floating(db, NOWHERE, router.floatingip.c.port_id == port_id)
     table = router.forwarding
     if await rows.delete(db, table, table.c.internal_port_id == port_id):
-        await _let_go(db)
+        await _detach_idle_floating_ips(db)
     await rows.delete(db, TABLE, TABLE.c.id == port_id)
 
 
-async def forget_addresses(db: Connection, port_id: str, remaining: set[str]) -> None:
+async def release_lost_addresses(db: Connection, port_id: str, remaining: set[str]) -> None:
     """Remove floating IP associations and forwardings to a port's former addresses."""
     await change_floating(
         db,
@@ -304,10 +306,10 @@ async def forget_addresses(db: Connection, port_id: str, remaining: set[str]) ->
     table = router.forwarding
     gone = (table.c.internal_port_id == port_id, table.c.internal_ip_address.not_in(remaining))
     if await rows.delete(db, table, *gone):
-        await _let_go(db)
+        await _detach_idle_floating_ips(db)
 
 
-async def _let_go(db: Connection) -> None:
+async def _detach_idle_floating_ips(db: Connection) -> None:
     """Clear the router of floating IPs that have neither a port nor a forwarding."""
     table = router.floatingip
     await change_floating(

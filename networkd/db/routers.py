@@ -123,7 +123,7 @@ async def set_gateway(
         return
     await clear_gateway(db, row)
     port_request = PortRequest(name, GATEWAY, row["id"], "", fixed_ips or None, row["host"])
-    gateway_port, choices = await ports.make(db, service, port_request)
+    gateway_port, choices = await ports.create(db, service, port_request)
     await check_overlap(db, row["id"], await _subnets_of(db, choices), but=gateway_port["id"])
     columns = {
         "gateway_port_id": gateway_port["id"],
@@ -223,7 +223,7 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
     port_request = PortRequest(
         subnet["network_id"], INTERFACE, row["id"], row["project_id"], fixed_ips, row["host"]
     )
-    new_port, _ = await ports.make(db, service, port_request)
+    new_port, _ = await ports.create(db, service, port_request)
     await agent_scheduler.schedule_router(db, service, row["id"])
     return new_port
 

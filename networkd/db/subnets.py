@@ -179,7 +179,7 @@ async def check_gateway_free(db: Connection, row: Row) -> None:
         )
 
 
-async def add_own_addresses(db: Connection, service: Service, row: Row) -> None:
+async def add_automatic_addresses(db: Connection, service: Service, row: Row) -> None:
     """Add EUI-64 addresses in a new autoconfigured subnet to the existing ports."""
     space = space_of(row)
     if not space.automatic:

@@ -60,7 +60,7 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
     return {str(name) for name in (await db.execute(statement)).scalars()}
 
 
-async def given_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
+async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
     """Return the hosts that an operator assigned to a network, optionally from `among`."""
     conditions = GIVEN.c.network_id == network_id, _on(GIVEN.c.host, among)
     statement = sa.select(GIVEN.c.host).where(*conditions)
@@ -81,7 +81,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     hosts: set[str] = set()
     if fixed_ips:
         hosts = await hosts_with_guests(db, network_id, *among)
-        hosts |= await given_hosts(db, network_id, *among)
+        hosts |= await assigned_hosts(db, network_id, *among)
     statement = sa.select(PORTS).where(
         PORTS.c.network_id == network_id,
         PORTS.c.device_owner == DHCP,
@@ -96,7 +96,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
         project_id = await _owner(db, network_id)
         device_id = f"dhcp-{name}-{network_id}"
         port_request = PortRequest(network_id, DHCP, device_id, project_id, fixed_ips, name)
-        await ports.make(db, service, port_request)
+        await ports.create(db, service, port_request)
 
 
 async def _follow_subnets(
@@ -154,7 +154,7 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     return sorted(rank_by_host, key=lambda name: (rank_by_host[name], counts.get(name, 0), name))
 
 
-async def place_router(db: Connection, row: Row, name: str) -> None:
+async def assign_router(db: Connection, row: Row, name: str) -> None:
     """Move a router and all its ports to a host."""
     legs = (
         PORTS.c.device_id == row["id"],
@@ -174,7 +174,7 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
         return
     hosts = await routing_hosts(db, service)
     if hosts:
-        await place_router(db, row, hosts[0])
+        await assign_router(db, row, hosts[0])
 
 
 async def lost_routers(db: Connection, service: Service) -> list[Row]:

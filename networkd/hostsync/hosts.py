@@ -175,7 +175,7 @@ async def faults(db: Connection) -> dict[str, str]:
     }
 
 
-async def is_known(db: Connection, name: str) -> bool:
+async def has_reported(db: Connection, name: str) -> bool:
     """Return True if a host's agent has ever reported."""
     return await rows.count(db, HOSTS, HOSTS.c.host == name) > 0
 
@@ -239,7 +239,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
         if (
             {*report.ports, *report.routers}
             - previous_ids
-            - service.told.things(name, report.version)
+            - service.told.resource_ids(name, report.version)
         ):
             # The host reported a port or router that may have moved elsewhere.
             await service.changes.add(db, [name])
@@ -270,7 +270,7 @@ async def _move_lost(db: Connection, service: Service) -> bool:
     for row in await agent_scheduler.lost_routers(db, service):
         hosts = await agent_scheduler.routing_hosts(db, service)
         if hosts:
-            await agent_scheduler.place_router(db, row, hosts[0])
+            await agent_scheduler.assign_router(db, row, hosts[0])
             moved = True
     return moved
 

@@ -71,7 +71,7 @@ KNOWN: Mapping[str, sa.CompoundSelect[Any]] = {
 UNKNOWN = frozenset({"subnetpool"})
 
 
-async def _known(db: Connection, kind: str, names: Sequence[str]) -> set[str]:
+async def _affected_ids(db: Connection, kind: str, names: Sequence[str]) -> set[str]:
     if kind in UNKNOWN:
         return set()
     result = await db.execute(KNOWN[kind], {"names": list(names)})
@@ -84,7 +84,7 @@ async def changing(db: Connection, service: Service, kind: str, *names: str) -> 
 
     The block runs in the caller's transaction.
     """
-    before = await _known(db, kind, names)
+    before = await _affected_ids(db, kind, names)
     yield
     await tell(db, service, kind, *names, before=before)
 
@@ -96,6 +96,6 @@ async def tell(
 
     `before` holds the dependency IDs that the resources affected before the change.
     """
-    affected = (before or set()) | await _known(db, kind, names)
+    affected = (before or set()) | await _affected_ids(db, kind, names)
     if affected:
         await service.changes.add(db, affected)

@@ -20,7 +20,7 @@ from networkd.tables import host, port, router
 TABLE = host.told
 
 
-async def _told(db: Connection, name: str) -> set[str]:
+async def _sent_ids(db: Connection, name: str) -> set[str]:
     statement = sa.select(TABLE.c.thing_id).where(TABLE.c.host == name)
     return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
@@ -33,7 +33,7 @@ async def of_host(db: Connection, name: str) -> frozenset[str]:
     reported = sa.select(host.host.c.ports, host.host.c.routers).where(host.host.c.host == name)
     reported_ids = (await db.execute(reported)).one_or_none() or ((), ())
     return frozenset(
-        await _told(db, name)
+        await _sent_ids(db, name)
         | await _elsewhere(db, port.port, name, reported_ids[0])
         | await _elsewhere(db, router.router, name, reported_ids[1])
     )
@@ -56,7 +56,7 @@ async def keepers(db: Connection) -> dict[str, set[str]]:
 
 async def remember(db: Connection, name: str, ids: Collection[str]) -> None:
     """Record ports and routers that are about to be sent to a host."""
-    fresh = sorted(set(ids) - await _told(db, name))
+    fresh = sorted(set(ids) - await _sent_ids(db, name))
     await rows.insert_all(
         db, TABLE, [{"host": name, "thing_id": resource_id} for resource_id in fresh]
     )
@@ -69,6 +69,6 @@ async def forget(
     desired_ids = sent_versions.last(name, report.version)
     if desired_ids is None:
         return
-    gone = await _told(db, name) - desired_ids - {*report.ports, *report.routers}
+    gone = await _sent_ids(db, name) - desired_ids - {*report.ports, *report.routers}
     if gone:
         await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.thing_id.in_(gone))

@@ -47,7 +47,7 @@ class SentVersions:
         sent = self._version(host, version)
         return sent is None or port_id in sent.things
 
-    def things(self, host: str, version: str) -> frozenset[str]:
+    def resource_ids(self, host: str, version: str) -> frozenset[str]:
         """Return the ports and routers of a version, or an empty set if it is unknown."""
         sent = self._version(host, version)
         return frozenset() if sent is None else sent.things

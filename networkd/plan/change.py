@@ -50,7 +50,7 @@ def parts_of(text: str) -> dict[str, Part]:
         if kind == "chain":
             parts[name] = _chain(name, rest.strip(), lines)
         else:
-            parts[name] = _kept(kind, name, rest.strip())
+            parts[name] = _parse_set(kind, name, rest.strip())
     return parts
 
 
@@ -70,7 +70,7 @@ def _chain(name: str, first: str, lines: Iterator[str]) -> Part:
     return Part("chain", name, head, tuple(rule for rule in rules if rule))
 
 
-def _kept(kind: str, name: str, rest: str) -> Part:
+def _parse_set(kind: str, name: str, rest: str) -> Part:
     if not rest.endswith("}"):
         raise ValueError(f"{kind} {name} has no end")
     rest = rest[:-1].strip()

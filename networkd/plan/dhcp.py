@@ -33,7 +33,7 @@ def tag(identity: str) -> str:
     return f"t-{values.identifier(identity)}"
 
 
-def made_name(address: str) -> str:
+def default_host_name(address: str) -> str:
     """Return the host name that is generated from an address."""
     return "host-" + address.replace(".", "-").replace(":", "-").strip("-")
 
@@ -53,7 +53,7 @@ def host_name(dns_name: str, address: str) -> Name:
     Raises:
         ValueError: The name or address is invalid.
     """
-    name = dns_name or made_name(values.address(address))
+    name = dns_name or default_host_name(values.address(address))
     labels = [values.label(part) for part in name.removesuffix(".").split(".")]
     short = ".".join(labels)
     if name.endswith("."):
@@ -72,7 +72,7 @@ def host_names(network: Network) -> dict[str, str]:
     DHCP also answers for it.
     """
     generated = {
-        made_name(fixed_ip.address) for port in network.ports for fixed_ip in port.addresses
+        default_host_name(fixed_ip.address) for port in network.ports for fixed_ip in port.addresses
     }
 
     def foreign(port: Port) -> bool:
@@ -107,7 +107,7 @@ def answers(subnet: Subnet) -> bool:
     return subnet.dhcp and (subnet.ip_version == 4 or subnet.ipv6_address_mode in BY_DHCP)
 
 
-def own_addresses(network: Network) -> dict[str, str]:
+def dhcp_addresses(network: Network) -> dict[str, str]:
     """Return the addresses of this host's DHCP port, by subnet ID."""
     for port in network.ports:
         if port.id == network.dhcp_port:
@@ -119,7 +119,7 @@ def own_addresses(network: Network) -> dict[str, str]:
 
 def served(network: Network) -> list[Subnet]:
     """Return the subnets that this host's dnsmasq serves."""
-    server_addresses = own_addresses(network)
+    server_addresses = dhcp_addresses(network)
     return [
         subnet for subnet in network.subnets if answers(subnet) and subnet.id in server_addresses
     ]
@@ -222,7 +222,7 @@ def subnet_options(network: Network) -> Iterator[str]:
 
     As in Neutron, the name server 0.0.0.0 means no name server.
     """
-    server_addresses = own_addresses(network)
+    server_addresses = dhcp_addresses(network)
     for subnet in served(network):
         yield from (_four if subnet.ip_version == 4 else _six)(subnet, server_addresses[subnet.id])
 

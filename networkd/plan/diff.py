@@ -79,7 +79,7 @@ def _links(desired: Space, observed: ObservedNamespace, host_space: str) -> Iter
             yield RemoveLink(desired.name, name, desired.links[name].owner)
 
 
-def _made(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _added_links(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
     for name, link in desired.links.items():
         made_here = link.kind != "veth" or link.peer
         if made_here and (name not in observed.links or not alike(link, observed.links[name])):
@@ -137,7 +137,7 @@ def clashes(desired: Space, observed: ObservedNamespace) -> dict[tuple[str, str]
     return conflicts
 
 
-def kept(address: str, link: str) -> bool:
+def is_unmanaged(address: str, link: str) -> bool:
     """Return True for a link-local or loopback address, which must not be removed."""
     return link == "lo" or ip_interface(address).is_link_local
 
@@ -151,7 +151,7 @@ def _addresses(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
             observed.addresses.get(link, frozenset()),
         )
         for address in sorted(has - should):
-            if not kept(address, link):
+            if not is_unmanaged(address, link):
                 yield RemoveAddress(desired.name, link, address, owner)
         for address in sorted(should - has):
             if (link, address) not in left_out:
@@ -235,7 +235,7 @@ def steps(
         for key, value in desired.settings.items()
         if now.settings.get(key) != value
     ]
-    making += _made(desired, now)
+    making += _added_links(desired, now)
     making += _rules(desired, now)
     wiring: list[Step] = []
     wiring += _floods(desired, now)

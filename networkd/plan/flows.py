@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from networkd.contract import Router
-from networkd.plan.nat import own_address
+from networkd.plan.nat import snat_address
 
 ANY_PORT = -1
 
@@ -39,7 +39,7 @@ class Translations:
 
     def __init__(self, router: Router, left: frozenset[str] = frozenset()) -> None:
         self._left = left
-        self._own, self._translate = own_address(router), router.translate
+        self._own, self._translate = snat_address(router), router.translate
         self._floating = {
             (floating_ip.outside, floating_ip.inside) for floating_ip in router.floating
         }

@@ -21,7 +21,7 @@ from networkd.contract import Group, Port, Rule
 from networkd.plan import names, values
 from networkd.plan.conntrack_limits import BEGAN, COUNTED, SPOKEN_TO, marked
 from networkd.plan.plan import Table
-from networkd.plan.port_security import one_of, sources
+from networkd.plan.port_security import nft_operand, sources
 from networkd.protocols import number_of
 
 FAMILY, NAME = "inet", "rs_groups"
@@ -136,7 +136,7 @@ def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | 
         if not networks:
             return None
         if values.length(networks[0]):
-            text += f"{far}{one_of(networks)} "
+            text += f"{far}{nft_operand(networks)} "
     return text
 
 
@@ -183,7 +183,7 @@ def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) 
     ]
 
 
-def _own_addresses(port: Port) -> list[str]:
+def _stale_address_rules(port: Port) -> list[str]:
     """Return rules that drop established traffic to addresses that the port has lost.
 
     Raises:
@@ -196,7 +196,7 @@ def _own_addresses(port: Port) -> list[str]:
     for version, family in ((4, "ip"), (6, "ip6")):
         of_version = values.collapsed(allowed, version)
         outside = (
-            f"{family} daddr != {one_of(of_version)}"
+            f"{family} daddr != {nft_operand(of_version)}"
             if of_version
             else f"meta nfproto ipv{version}"
         )
@@ -232,7 +232,7 @@ def port_chain(number: int, side: str, groups: list[Group], port: Port) -> list[
     lines = [f"chain {SIDES[side]}_{number} {{"]
     if all(group.stateful for group in groups):
         if side == RECEIVED:
-            lines += _own_addresses(port)
+            lines += _stale_address_rules(port)
         lines += _tracked(number, side, groups)
     lines += ALWAYS[side]
     lines += [f"jump g{SIDES[side]}_{names.symbol(group.id)}" for group in groups]

@@ -18,7 +18,7 @@ from networkd.plan import names, values
 from networkd.plan.diff import TABLES
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import VXLAN, Link, Table
-from networkd.plan.port_security import one_of
+from networkd.plan.port_security import nft_operand
 
 FAMILY = "inet"
 NUMBER = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 section 5).
@@ -117,7 +117,7 @@ def table(
         lines.append(f"udp dport {int(ground.tunnel_port)} {NUMBER} @numbers goto tunnels")
     lines.append("}")
     if outward := sorted(map(values.cidr, nat)):
-        inner = one_of(outward)
+        inner = nft_operand(outward)
         lines += [
             "chain leaving { type nat hook postrouting priority 100; policy accept;",
             f"ip saddr {inner} ip daddr != {inner} masquerade",

@@ -29,7 +29,7 @@ def forwarding_rule(forwarding: Forwarding) -> str:
     (low, high), first = forwarding.outside_ports, forwarding.inside_ports[0]
     match = f"ip daddr {outside} meta l4proto {forwarding.protocol} "
     outer = str(low) if low == high else f"{low}-{high}"
-    if forwarding.leads_to_one:
+    if forwarding.has_single_target:
         return f"{match}th dport {outer} dnat ip to {inside}:{first}"
     if first == low:
         return f"{match}th dport {outer} dnat ip to {inside}"
@@ -51,7 +51,7 @@ def _address_map(name: str, pairs: list[tuple[str, str]]) -> list[str]:
     return [f"map {name} {{ type ipv4_addr : ipv4_addr; {elements}}}"]
 
 
-def own_address(router: Router) -> str:
+def snat_address(router: Router) -> str:
     """Return the router's IPv4 SNAT address, or an empty string if it has none."""
     addresses = router.gateway.addresses if router.gateway else ()
     return next(
@@ -72,7 +72,7 @@ def _incoming(router: Router, gateway: str) -> list[str]:
 
 def _outgoing(router: Router, gateway: str) -> list[str]:
     lines = ["chain outgoing { type nat hook postrouting priority 100; policy accept;"]
-    router_address = own_address(router)
+    router_address = snat_address(router)
     if gateway:
         lines.append(f'oifname "{gateway}" snat ip to ip saddr map @floating_out')
         # Hairpin NAT: when a guest connects to a floating IP on its own side, replies must return

@@ -75,7 +75,7 @@ def sources(port: Port) -> dict[str, list[str]]:
     return by_mac
 
 
-def one_of(networks: list[str]) -> str:
+def nft_operand(networks: list[str]) -> str:
     """Format networks as the right-hand side of an nft match."""
     return networks[0] if len(networks) == 1 else "{ " + ", ".join(networks) + " }"
 
@@ -83,7 +83,7 @@ def one_of(networks: list[str]) -> str:
 def _arp(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     lines = [f"chain a_{number} {{", "arp htype != 1 drop", "arp ptype != 0x0800 drop"]
     for mac, networks in allowed.items():
-        addresses = one_of(values.collapsed([*networks, UNSPECIFIED], 4))
+        addresses = nft_operand(values.collapsed([*networks, UNSPECIFIED], 4))
         lines.append(
             f"ether saddr {mac} arp saddr ether {mac} arp saddr ip {addresses} goto m_{number}"
         )
@@ -97,7 +97,9 @@ def _asking(port: Port) -> str:
         ValueError: An address is invalid.
     """
     addresses = values.collapsed((fixed_ip.address for fixed_ip in port.addresses), 4)
-    return f"ip daddr {METADATA} {f'ip saddr != {one_of(addresses)} ' if addresses else ''}drop"
+    return (
+        f"ip daddr {METADATA} {f'ip saddr != {nft_operand(addresses)} ' if addresses else ''}drop"
+    )
 
 
 def _four(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str]:
@@ -105,7 +107,7 @@ def _four(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str
     for mac, networks in allowed.items():
         addresses = values.collapsed(networks, 4)
         if addresses:
-            lines.append(f"ether saddr {mac} ip saddr {one_of(addresses)} goto m_{number}")
+            lines.append(f"ether saddr {mac} ip saddr {nft_operand(addresses)} goto m_{number}")
         lines.append(
             f"ether saddr {mac} ip saddr {UNSPECIFIED} udp sport 68 udp dport 67 goto m_{number}"
         )
@@ -136,7 +138,7 @@ def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     lines += [f"goto n_{number}", "}", f"chain n_{number} {{"]
     for mac, networks in allowed.items():
         local = values.link_local(mac) + "/128"
-        addresses = one_of(values.collapsed([*networks, local], 6))
+        addresses = nft_operand(values.collapsed([*networks, local], 6))
         lines += [
             f"ether saddr {mac} ip6 saddr {addresses} goto m_{number}",
             f"ether saddr {mac} ip6 saddr :: icmpv6 type {UNADDRESSED} goto m_{number}",
@@ -207,7 +209,7 @@ def _outward(nodes: Iterable[str], tunnel_port: int) -> list[str]:
             (node for node in nodes if values.version(node) == version), version
         ):
             lines.append(
-                f"{header} daddr {one_of(node_addresses)} udp dport {int(tunnel_port)} drop"
+                f"{header} daddr {nft_operand(node_addresses)} udp dport {int(tunnel_port)} drop"
             )
     return [*lines, "}"]
 
@@ -218,7 +220,7 @@ def receiving(number: int, port: Port) -> tuple[str, ...]:
 
     It drops unicast frames for other MACs, and protocols that security groups cannot filter.
     """
-    macs = one_of(sorted(sources(port)))
+    macs = nft_operand(sorted(sources(port)))
     return (
         f"chain t_{number} {{",
         f"ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ether daddr != {macs} drop",

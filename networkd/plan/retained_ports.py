@@ -14,7 +14,7 @@ import msgspec
 from networkd.contract import HostState, Network, RetainedPort, Router, is_guest
 
 
-def own_part(state: HostState) -> HostState:
+def local_part(state: HostState) -> HostState:
     """Return the part of a state that is local to this host, for the state file."""
     needed = set(_needed(state))
     networks = tuple(
@@ -27,10 +27,10 @@ def own_part(state: HostState) -> HostState:
     return msgspec.structs.replace(state, version="", networks=networks, gone=())
 
 
-def with_kept(state: HostState, has: HostState) -> HostState:
+def with_retained(state: HostState, has: HostState) -> HostState:
     """Return the desired state plus resources that it neither lists nor deletes.
 
-    `has` is the `own_part` of the previous state.
+    `has` is the `local_part` of the previous state.
     """
     if state.gone is None:
         return state

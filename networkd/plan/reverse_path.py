@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 
 from networkd.contract import Network, RouterPort
 from networkd.plan import names, values
-from networkd.plan.port_security import one_of
+from networkd.plan.port_security import nft_operand
 
 HEADERS = {4: "ip", 6: "ip6"}
 
@@ -25,7 +25,9 @@ def _verdict(homes: Iterable[RouterPort], verdict: str) -> list[str]:
     cidrs = [f"{address}/{length}" for leg in homes for address, length in leg.addresses]
     by_header = ((HEADERS[version], values.collapsed(cidrs, version)) for version in HEADERS)
     return [
-        f"{header} saddr {one_of(prefixes)} {verdict}" for header, prefixes in by_header if prefixes
+        f"{header} saddr {nft_operand(prefixes)} {verdict}"
+        for header, prefixes in by_header
+        if prefixes
     ]
 
 

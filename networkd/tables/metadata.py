@@ -33,7 +33,7 @@ def standard() -> list[sa.Column[Any]]:
     ]
 
 
-def one_of_each(name: str, condition: str, *columns: sa.Column[Any]) -> sa.Index:
+def partial_unique_index(name: str, condition: str, *columns: sa.Column[Any]) -> sa.Index:
     """Return a unique index on `columns` over the rows that match an SQL condition."""
     where = sa.text(condition)
     return sa.Index(name, *columns, unique=True, sqlite_where=where, postgresql_where=where)

@@ -13,7 +13,7 @@ from core.sql.columns import (
     text_column,
     time_column,
 )
-from networkd.tables.metadata import metadata, one_of_each, standard
+from networkd.tables.metadata import metadata, partial_unique_index, standard
 
 port = sa.Table(
     "network_port",
@@ -36,7 +36,7 @@ port = sa.Table(
     sa.UniqueConstraint("network_id", "mac_address"),
     sa.Index(None, "network_id", "host"),
 )
-one_of_each(
+partial_unique_index(
     "uq_network_port_dhcp", "device_owner = 'network:dhcp'", port.c.network_id, port.c.device_id
 )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from core.sql.columns import flag_column, number_column, object_column, reference, text_column
-from networkd.tables.metadata import metadata, one_of_each, standard
+from networkd.tables.metadata import metadata, partial_unique_index, standard
 
 security_group = sa.Table(
     "network_security_group",
@@ -30,7 +30,7 @@ security_group_rule = sa.Table(
     text_column("remote_address_group_id", nullable=True, index=True),
 )
 
-one_of_each("uq_network_security_group_default", "is_default", security_group.c.project_id)
+partial_unique_index("uq_network_security_group_default", "is_default", security_group.c.project_id)
 
 address_group = sa.Table(
     "network_address_group",

@@ -56,6 +56,6 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
     device.account_segment(scanned.place, 1)
     device.count_register(range_id, name, old, row)
     if damaged:
-        device.damage.tell_register(range_id, name)
+        device.damage.queue_register_repair(range_id, name)
     else:
         device.damage.register_replaced(key)

@@ -83,14 +83,14 @@ class RegisterRow(NamedTuple):
         return bool(self.flags & DAMAGED)
 
     @property
-    def whole_bytes(self) -> int:
+    def total_body_bytes(self) -> int:
         """The combined length of the summary, meta and inline data."""
         return self.summary_bytes + self.meta_bytes + self.inline_bytes
 
     @property
     def body_offset(self) -> int:
         """The offset in the segment at which the summary, meta and inline data start."""
-        return self.place.offset + self.place.length - self.whole_bytes
+        return self.place.offset + self.place.length - self.total_body_bytes
 
 
 class BlobRow(NamedTuple):

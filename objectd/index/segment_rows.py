@@ -46,7 +46,7 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
         while True:
             step = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
             for key, value in step:
-                record = _known(key, value)
+                record = _indexed_record(key, value)
                 if record.place.segment == segment:
                     yield record
             if len(step) < INDEX_ROWS:
@@ -55,7 +55,7 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
             await asyncio.sleep(0)
 
 
-def _known(key: bytes, value: bytes) -> IndexedRecord:
+def _indexed_record(key: bytes, value: bytes) -> IndexedRecord:
     if key[:1] == rows.BLOB_TABLE:
         return IndexedRecord(
             rows.unpack_blob(value).place, records.BLOB, key[rows.PARTITIONED_BYTES :]
@@ -65,7 +65,7 @@ def _known(key: bytes, value: bytes) -> IndexedRecord:
     return IndexedRecord(row.place, records.REGISTER, range_id + (row.name or name))
 
 
-async def read_known(device: Device, indexed: IndexedRecord) -> Read | None:
+async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | None:
     """Read and verify an indexed record.
 
     Returns:

@@ -195,7 +195,7 @@ class Walk:
         if key and key != self._log_keys[-1]:
             self._log_keys = [self._log_keys[0], key]
 
-    def _told_length(self, offset: int) -> int | None:
+    def _length_from_mark(self, offset: int) -> int | None:
         """Return the length of the record at `offset` according to its group's mark.
 
         Return 0 if the next group starts there, or None if the length is unknown.
@@ -219,7 +219,7 @@ class Walk:
         where = f"segment {self._segment}, byte {offset}"
         if records.is_newer(data):
             raise Corrupt("NewerRelease", f"{where}: a newer release has written this device")
-        length = self._told_length(offset) or None
+        length = self._length_from_mark(offset) or None
         repaired = mended_prefix(data, length)
         if repaired is None:
             return self._list_of_blobs(offset, length)
@@ -257,7 +257,7 @@ class Walk:
         following = self._after_mark(offset) or self._after_blob(offset)
         if following is not None:
             return following
-        length = self._told_length(offset)
+        length = self._length_from_mark(offset)
         following = offset + length if length else self._next_mark(offset)
         size = self._file.size
         if (following is None or following > size) and size - offset <= ONE_GROUP_BYTES_MAX:
@@ -273,7 +273,7 @@ class Walk:
 
         A mark contains only lengths, so the first record found is the one that follows it.
         """
-        if self._told_length(offset) != 0:
+        if self._length_from_mark(offset) != 0:
             return None
         data = self._file.read_now(offset, MARK_BYTES_MAX + HEADER_BYTES)
         at = data.find(records.MAGIC, HEADER_BYTES)

@@ -163,7 +163,7 @@ class Log:
         except OSError as error:
             self._refuse(file, offset, [waiting], error)
             return True
-        self._tell([waiting], offset)
+        self._notify_durable([waiting], offset)
         return True
 
     async def _commit(self, group: list[_Waiting]) -> None:
@@ -178,13 +178,13 @@ class Log:
         except OSError as error:
             self._refuse(file, offset, group, error)
             return
-        self._tell(group, offset)
+        self._notify_durable(group, offset)
 
     def _mark(self, group: list[_Waiting], offset: int) -> bytes:
         lengths = [waiting.length for waiting in group]
         return records.encode_mark(self._log_key, self.active, offset, lengths)
 
-    def _tell(self, group: list[_Waiting], offset: int) -> None:
+    def _notify_durable(self, group: list[_Waiting], offset: int) -> None:
         """Run the callbacks of a group that is durable at `offset` in the active segment."""
         answers = [waiting.durable for waiting in group if waiting.durable is not None]
         for callback in answers:
@@ -222,18 +222,18 @@ class Log:
         while self._waiting:
             self._waiting.popleft().done(error)
 
-    def check_place(self) -> None:
+    def check_directory(self) -> None:
         """Fail the log if its directory was removed, moved or replaced.
 
         Writes to a file that can no longer be found would be lost.
         """
         if self.failed is None:
             try:
-                self.require_place()
+                self.require_directory()
             except OSError as error:
                 self._fail(error)
 
-    def require_place(self) -> None:
+    def require_directory(self) -> None:
         """Raise OSError if the log's directory was removed, moved or replaced.
 
         Call this before writing next to the log, because another device may now own the directory.
@@ -383,7 +383,7 @@ class Log:
         # Cached pages of a failed write may look as if they had been written.
         file.settle(offset)
         readable = Readable(file)
-        end = self._whole_end(readable, offset)
+        end = self._find_valid_end(readable, offset)
         if readable.unreadable or end is None:
             # Partly written pages would have to be read first, and the evidence of the damage must
             # be preserved.
@@ -394,7 +394,7 @@ class Log:
             log.info("cutting %d torn bytes off segment %d", file.size - end, self.active)
         file.truncate(end)
 
-    def _whole_end(self, file: Readable, offset: int) -> int | None:
+    def _find_valid_end(self, file: Readable, offset: int) -> int | None:
         """Return the end of the active segment, or the offset of the tear in it.
 
         Return None if the last group is damaged instead of torn. The only evidence for that is data
@@ -418,7 +418,7 @@ class Log:
                 if met.header.kind == records.GROUP:
                     torn.clear()
                     group_end = end + sum(records.decode_lengths(met.head))
-                elif not met.intact and not met.flipped and not _was_whole(file, met):
+                elif not met.intact and not met.flipped and not _was_fully_written(file, met):
                     torn.append(met.place.offset)
         except Corrupt as error:
             if error.code != "DamagedLog" or file.size - end > ONE_GROUP_BYTES_MAX:
@@ -456,7 +456,7 @@ class Log:
             file.close()
 
 
-def _was_whole(file: Readable, met: Scanned) -> bool:
+def _was_fully_written(file: Readable, met: Scanned) -> bool:
     """Return True if a corrupt body was fully written and damaged later.
 
     That is the case if one bit is wrong or no part is missing.

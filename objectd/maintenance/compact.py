@@ -30,7 +30,7 @@ from objectd import wire
 from objectd.device import INDEX_ROOM_BYTES, LOW_BYTES, Device
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW
-from objectd.index.segment_rows import mark, read_known, rows_of
+from objectd.index.segment_rows import mark, read_indexed_record, rows_of
 from objectd.log import hints
 from objectd.log import record as records
 from objectd.log.segment_scanner import Scanned
@@ -116,12 +116,14 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
     """Compact one segment and return its number, or None if there was no work."""
     if device.log.failed is None and _is_low(device):
         await _close_dead_segment(device)
-        await _give_back(device)
+        await _release_dead_blobs(device)
     if device.log.failed is not None:
         return None
     segment = _broken(device)
     if segment is None:
-        segment = choose(candidates(device), ratio_max=ratio_max, room_bytes=_room_bytes(device))
+        segment = choose(
+            candidates(device), ratio_max=ratio_max, room_bytes=_copy_budget_bytes(device)
+        )
     if segment is None:
         return None
     try:
@@ -142,7 +144,7 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
     return segment
 
 
-def _room_bytes(device: Device) -> int:
+def _copy_budget_bytes(device: Device) -> int:
     """Return how many bytes may be copied.
 
     A small amount is always allowed, because a nearly dead segment may be the only one that can be
@@ -157,7 +159,7 @@ def _is_low(device: Device) -> bool:
     return device.disk.free_bytes() < LOW_BYTES
 
 
-async def _give_back(device: Device) -> None:
+async def _release_dead_blobs(device: Device) -> None:
     try:
         await punch_dead_blobs(device)
     except Corrupt as error:
@@ -226,7 +228,7 @@ async def salvage_segment(device: Device, segment: int) -> None:
     """
     async with contextlib.aclosing(rows_of(device, segment)) as indexed_records:
         async for indexed in indexed_records:
-            read = await read_known(device, indexed)
+            read = await read_indexed_record(device, indexed)
             if read is None:
                 mark(device, indexed)
             elif needed(device, read.scanned):
@@ -288,12 +290,12 @@ async def _written(write: Callable[[Callable[[OSError | None], None]], None]) ->
 
 async def _remove(device: Device, segment: int) -> None:
     # Another disk may now be mounted here, with segments of the same names.
-    device.log.require_place()
+    device.log.require_directory()
     await device.env.offload(partial(device.list_segments, without=segment))
     if device.segment_live(segment) > 0:
         raise Corrupt("StillAlive", f"{device.segment_live(segment)} bytes of it are in use")
     device.commit_index()
-    device.log.require_place()
+    device.log.require_directory()
     device.remove_segment(segment)
     device.commit_index()
 
@@ -434,7 +436,7 @@ async def upkeep(device: Device) -> None:
     await device.env.offload(device.list_segments)
 
 
-async def run_for_ever(devices: Sequence[Device]) -> None:
+async def run_forever(devices: Sequence[Device]) -> None:
     """Periodically compact the devices and write hints until the process exits."""
     while True:
         low = any(_is_low(device) for device in devices)

@@ -58,7 +58,7 @@ class DeviceMaintenance:
         # Otherwise the device is already being released.
         if tasks is not None and device in self._opened:
             tasks[1].cancel()
-            tasks[1] = asyncio.get_running_loop().create_task(self._let_go(device))
+            tasks[1] = asyncio.get_running_loop().create_task(self._release(device))
 
     async def stop(self) -> None:
         """Cancel and await all background tasks.
@@ -79,7 +79,7 @@ class DeviceMaintenance:
         while True:
             await asyncio.sleep(PROBE_S[min(attempt, len(PROBE_S) - 1)])
             if not device.disk.stalled():
-                device.log.check_place()
+                device.log.check_directory()
             if device.log.failed is None:
                 continue
             if not attempt:
@@ -87,10 +87,10 @@ class DeviceMaintenance:
             attempt += 1
             if await self._probe(device):
                 log.warning("%s takes writes again and is opened anew", device.identity.name)
-                await self._let_go(device)
+                await self._release(device)
                 return
 
-    async def _let_go(self, device: Device) -> None:
+    async def _release(self, device: Device) -> None:
         number = device.identity.device
         self._server.devices.pop(number, None)
         scrub, _, *others = self._tasks.pop(number)

@@ -23,7 +23,7 @@ from core.errors import Corrupt
 from core.limits import MIB
 from objectd.device import Device
 from objectd.index import rows
-from objectd.index.segment_rows import INDEX_ROWS, IndexedRecord, mark, read_known, rows_of
+from objectd.index.segment_rows import INDEX_ROWS, IndexedRecord, mark, read_indexed_record, rows_of
 from objectd.log.segment_scanner import Scanned
 
 log = logging.getLogger("ringstack.objectd")
@@ -203,7 +203,7 @@ class Scrub:
 
     async def _verify(self, indexed: IndexedRecord) -> bool:
         """Read one record and mark it if it is bad. Raise OSError if the disk has failed."""
-        read = await read_known(self._device, indexed)
+        read = await read_indexed_record(self._device, indexed)
         await self._pace(indexed.place.length)
         if read is None:
             mark(self._device, indexed)

@@ -93,9 +93,9 @@ def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Found]:
 def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     """Describe the problem with a row's record, or return "" if there is none."""
     try:
-        logged, packed = _prefix(device, row.place, row.whole_bytes)
+        logged, packed = _prefix(device, row.place, row.total_body_bytes)
         head = records.decode_register_head(packed)
-        where = LogPosition(row.place.segment, row.body_offset, row.whole_bytes)
+        where = LogPosition(row.place.segment, row.body_offset, row.total_body_bytes)
         body = device.log.read_record(where)
     except (Corrupt, OSError) as error:
         return str(error)

@@ -49,7 +49,7 @@ class BlobCalls:
             wire.PUT_BLOB: self._put_blob,
             wire.GET_BLOB: self._get_blob,
             wire.GET_STRETCHES: self._get_stretches,
-            wire.PLACE_BLOB: self._place_blob,
+            wire.PLACE_BLOB: self._locate_blob,
             wire.DROP_BLOBS: self._drop_blobs,
             wire.DROP_PIECES: self._drop_pieces,
         }
@@ -65,7 +65,7 @@ class BlobCalls:
         if not sums_match(body, message.sums):
             connection.reply(call, wire.CORRUPT)
             return
-        if not device.room_for(len(body)):
+        if not device.has_space_for(len(body)):
             connection.reply(call, wire.FULL)
             return
         stamp = wire.encode(max(message.stamp, device.generation.number))
@@ -158,12 +158,14 @@ class BlobCalls:
             raise Corrupt("OtherBlob", "the index points at another blob")
         return records.decode_blob_head(head)
 
-    def _place_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+    def _locate_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_place_blob(call.head)
-        self._begin(device, connection, call, self._tell_place(device, connection, call, message))
+        self._begin(
+            device, connection, call, self._send_location(device, connection, call, message)
+        )
 
-    async def _tell_place(
-        self, device: Device, connection: ServerConnection, call: Frame, message: wire.PlaceBlob
+    async def _send_location(
+        self, device: Device, connection: ServerConnection, call: Frame, message: wire.LocateBlob
     ) -> None:
         """Send the file location of a body to a reader that verifies the data.
 
@@ -180,7 +182,7 @@ class BlobCalls:
             # A regular read will report the actual error.
             connection.reply(call, wire.ABSENT)
             return
-        location = wire.BlobPlace(path, row.body_offset, row.body_bytes, head.sums)
+        location = wire.BlobLocation(path, row.body_offset, row.body_bytes, head.sums)
         connection.reply(call, wire.OK, wire.encode(location))
 
     def _get_stretches(self, device: Device, connection: ServerConnection, call: Frame) -> None:

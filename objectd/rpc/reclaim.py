@@ -14,7 +14,7 @@ from core.rpc.link import ServerConnection
 from objectd import wire
 from objectd.device import Device
 from objectd.rpc.blobs import status_of
-from objectd.rpc.ring import give_up
+from objectd.rpc.ring import mark_failed
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -48,7 +48,7 @@ class ReclaimCalls:
                 device.begin_doubt()
             except OSError as error:  # The device cannot even persist its doubt.
                 device.behind = True
-                give_up(device, error)
+                mark_failed(device, error)
             return
         if local_floor >= message.floor:
             connection.reply(call, wire.OK)

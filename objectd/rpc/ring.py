@@ -62,7 +62,7 @@ class RingCalls:
         self._learning = asyncio.Lock()
         self.placement = placement
         frames.epoch = placement.epoch.number
-        self.whole = {wire.RING: self._give, wire.TELL_RING: self._told}
+        self.whole = {wire.RING: self._send_ring, wire.TELL_RING: self._told}
         self.operations = {wire.FORGET_RANGES: self._forget_ranges}
 
     # -- Epoch changes ----------------------------------------------------------------------------
@@ -78,7 +78,7 @@ class RingCalls:
             try:
                 device.begin_doubt()
             except OSError as error:
-                give_up(device, error)
+                mark_failed(device, error)
                 return
         if self._learning.locked():
             self._spawn(self._admit(device))  # Wait for the ring that is being installed.
@@ -94,7 +94,7 @@ class RingCalls:
         try:
             device.follow(epoch)
         except OSError as error:
-            give_up(device, error)
+            mark_failed(device, error)
             return False
         return True
 
@@ -131,11 +131,11 @@ class RingCalls:
         """
         try:
             for partition in _joined_by(device, epoch):
-                await forget_partition(device, partition)
+                await purge_partition(device, partition)
             async with asyncio.timeout(ANSWER_S):
                 await device.env.offload(lambda: device.follow(epoch))
         except OSError as error:  # This includes TimeoutError.
-            give_up(device, error)
+            mark_failed(device, error)
             return False
         return True
 
@@ -184,7 +184,7 @@ class RingCalls:
             del self._settling[slot]
             if self._devices.get(slot[0]) is device:
                 del self._devices[slot[0]]
-                give_up(device, TimeoutError("a write does not end"))
+                mark_failed(device, TimeoutError("a write does not end"))
         self.written(None)
 
     def written(self, slot: Slot | None) -> None:
@@ -196,7 +196,7 @@ class RingCalls:
 
     def misplaced(self, connection: ReplySink, call: Frame, range_id: bytes, config: int) -> bool:
         """Reject a call for another replica set of its range, and return True if so."""
-        status = self.placement.refusal(range_id, config)
+        status = self.placement.rejection_status(range_id, config)
         if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
             # Temporary rejection while writes for the old replica set finish.
             status = wire.NEW_RING
@@ -205,7 +205,7 @@ class RingCalls:
         connection.reply(call, status)
         return True
 
-    def _give(self, connection: ServerConnection, call: Frame) -> None:
+    def _send_ring(self, connection: ServerConnection, call: Frame) -> None:
         epoch = self.placement.epoch
         newer = epoch.number > wire.decode_ring_call(call.head).newer_than
         connection.reply(call, wire.OK, b"", encode_epoch(epoch) if newer else b"")
@@ -242,7 +242,7 @@ class RingCalls:
         self, device: Device, connection: ServerConnection, call: Frame, partition: int
     ) -> None:
         try:
-            await forget_partition(device, partition)
+            await purge_partition(device, partition)
         except OSError as error:
             log.error("%s cannot forget partition %d: %s", device.identity.name, partition, error)
             connection.reply(call, wire.FAILED)
@@ -256,7 +256,7 @@ def is_member(epoch: Epoch, device: Device, partition: int) -> bool:
     return any(member.id == number for members in epoch.index_sets(partition) for member in members)
 
 
-def give_up(device: Device, error: OSError) -> None:
+def mark_failed(device: Device, error: OSError) -> None:
     """Mark a device that cannot persist its state as failed.
 
     It is reopened once it accepts writes again (`objectd.maintenance.device_recovery`).
@@ -309,7 +309,7 @@ def joined(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
     ]
 
 
-async def forget_partition(device: Device, partition: int) -> None:
+async def purge_partition(device: Device, partition: int) -> None:
     """Durably remove every register in a partition's ranges.
 
     Raises:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from core.ballot import ZERO, clock_of, config_of, make_ballot, stage_of
+from core.ballot import ZERO, clock_of, config_of, pack_ballot, stage_of
 from core.env import Buffer, Env
 from core.errors import Corrupt
 from core.limits import MIB
@@ -120,7 +120,7 @@ class ObjectServer:
         """Flush the replies for durable records before doing their follow-up work."""
         self.frames.flush()
         if count == 1:
-            self.env.step_aside()
+            self.env.yield_cpu()
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
         """Handle one frame, replying immediately or later."""
@@ -178,7 +178,7 @@ class ObjectServer:
         fenced_stage = max(device.stats(range_id).stage, coming)
         if stage >= fenced_stage:
             return False
-        refusal = wire.Refusal(make_ballot(fenced_stage, 0, 0))
+        refusal = wire.Rejection(pack_ballot(fenced_stage, 0, 0))
         connection.reply(call, wire.STALE, wire.encode(refusal))
         return True
 
@@ -195,12 +195,12 @@ class ObjectServer:
         value = device.index.get(key)
         row = None if value is None else rows.unpack_register(value)
         acceptor = device.acceptor
-        blocking = acceptor.refusal(key, ballot, b"" if row is None else row.ballot)
+        blocking = acceptor.prepare_blocker(key, ballot, b"" if row is None else row.ballot)
         floor = device.reclaim.floor(message.range_id)
         if blocking is None and ballot <= floor:
             blocking = floor
         if blocking is not None:
-            connection.reply(call, wire.REFUSED, wire.encode(wire.Refusal(blocking)))
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
             return
         if row is not None and row.damaged:
             connection.reply(call, wire.CORRUPT)
@@ -208,8 +208,8 @@ class ObjectServer:
         if not self._may_promise(device, connection, call, message):
             return
         self._promise(device, key, ballot)
-        fence = told_of(device, message.range_id)
-        self._reply_held(device, connection, call, row, want=message.want, told=fence)
+        fence = range_fence_of(device, message.range_id)
+        self._reply_state(device, connection, call, row, want=message.want, told=fence)
 
     def _promise(self, device: Device, key: bytes, ballot: bytes) -> None:
         """Promise a ballot, and raise the promise ceiling before it is reached."""
@@ -238,16 +238,16 @@ class ObjectServer:
         existing_ballot = next(
             (rows.peek_ballot(value) for _, value in device.index.scan(start, end)), b""
         )
-        blocking = device.acceptor.series_refusal(range_id, ballot, existing_ballot)
+        blocking = device.acceptor.series_blocker(range_id, ballot, existing_ballot)
         floor = device.reclaim.floor(range_id)
         if blocking is None and ballot <= floor:
             blocking = floor
         if blocking is not None:
-            connection.reply(call, wire.REFUSED, wire.encode(wire.Refusal(blocking)))
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
         elif self._may_promise(device, connection, call, message):
             self._promise(device, range_id, ballot)
-            fence = told_of(device, range_id)
-            self._reply_held(device, connection, call, None, want=wire.WANT_BALLOT, told=fence)
+            fence = range_fence_of(device, range_id)
+            self._reply_state(device, connection, call, None, want=wire.WANT_BALLOT, told=fence)
 
     def _may_promise(
         self,
@@ -352,20 +352,20 @@ class ObjectServer:
         if message.chosen:
             blocking = stored_ballot if stored_ballot > message.ballot else None
         else:
-            blocking = device.acceptor.accept_refusal(key, message.ballot, stored_ballot)
+            blocking = device.acceptor.accept_blocker(key, message.ballot, stored_ballot)
         floor = device.reclaim.floor(message.range_id)
         if blocking is None and message.ballot <= floor and not _harmless(message, floor):
             blocking = floor
         if blocking is not None:
-            connection.reply(call, wire.REFUSED, wire.encode(wire.Refusal(blocking)))
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
             return
-        late = device.generation.refusal(message)
+        late = device.generation.rejection_status(message)
         if late is not None:
-            connection.reply(call, late, wire.encode(wire.Refusal(message.ballot)))
+            connection.reply(call, late, wire.encode(wire.Rejection(message.ballot)))
             return
         size = len(call.body)
         is_living = bool(message.flags & wire.LIVE)
-        if is_living and not device.room_for(size, _kept_bytes(message, size, row)):
+        if is_living and not device.has_space_for(size, _reserve_bytes(message, size, row)):
             connection.reply(call, wire.FULL)
             return
         if not message.chosen:
@@ -404,10 +404,10 @@ class ObjectServer:
             return
         value = device.index.get(key)
         row = None if value is None else rows.unpack_register(value)
-        fence = told_of(device, message.range_id)
-        self._reply_held(device, connection, call, row, want=message.want, told=fence)
+        fence = range_fence_of(device, message.range_id)
+        self._reply_state(device, connection, call, row, want=message.want, told=fence)
 
-    def _reply_held(
+    def _reply_state(
         self,
         device: Device,
         connection: ServerConnection,
@@ -427,13 +427,13 @@ class ObjectServer:
             connection.reply(call, wire.OK, head)
             return
         if row.damaged:  # The accepted ballot is still known and is reported.
-            connection.reply(call, wire.CORRUPT, held_of(row, told))
+            connection.reply(call, wire.CORRUPT, encode_replica_state(row, told))
             return
         in_row = bool(row.meta) or not row.meta_bytes
         if want == wire.WANT_BALLOT:
-            connection.reply(call, wire.OK, held_of(row, told))
+            connection.reply(call, wire.OK, encode_replica_state(row, told))
         elif in_row and (want == wire.WANT_META or not row.inline_bytes):
-            connection.reply(call, wire.OK, held_of(row, told), row.summary + row.meta)
+            connection.reply(call, wire.OK, encode_replica_state(row, told), row.summary + row.meta)
         else:
             self._reply_logged(device, connection, call, row, want=want, told=told)
 
@@ -449,7 +449,7 @@ class ObjectServer:
     ) -> None:
         """Reply with a body from the log, immediately if it is cached."""
         try:
-            data = device.log.read_cached(row.place.segment, row.body_offset, row.whole_bytes)
+            data = device.log.read_cached(row.place.segment, row.body_offset, row.total_body_bytes)
         except (OSError, Corrupt):
             data = None
         if data is not None:
@@ -468,7 +468,7 @@ class ObjectServer:
         told: RangeFence,
     ) -> None:
         try:
-            data = await device.log.read(row.place.segment, row.body_offset, row.whole_bytes)
+            data = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
         except (OSError, Corrupt) as error:
             log.error("a register cannot be read from %s: %s", device.identity.name, error)
             connection.reply(call, wire.FAILED)
@@ -516,7 +516,7 @@ class ObjectServer:
             return
         if self._stale(device, connection, call, message.range_id, message.stage):
             return
-        page = self._known_page(device, message)
+        page = self._cached_page(device, message)
         if page is not None:
             _reply_page(connection, call, message, page)
             return
@@ -554,7 +554,7 @@ class ObjectServer:
             self._pages.put(_page_key(device, message), version, page)
         _reply_page(connection, call, message, page)
 
-    def _known_page(self, device: Device, message: wire.ListCall) -> bytes | None:
+    def _cached_page(self, device: Device, message: wire.ListCall) -> bytes | None:
         """Return the cached page if its range is unchanged, otherwise None.
 
         A page cached without rows is returned only if the caller needs no rows.
@@ -613,7 +613,7 @@ class ObjectServer:
     def _relearned(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_relearned(call.head)
         if not device.state.doubt or message.doubt != device.state.doubt:
-            connection.reply(call, wire.REFUSED, wire.encode(wire.Refusal(ZERO)))
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(ZERO)))
         elif message.range_id:
             device.reclaim.write_forget(
                 message.range_id,
@@ -675,7 +675,7 @@ class _Together:
             self._connection.reply(call, *self._answer)
 
 
-def _kept_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
+def _reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
     """Return the free space that a record must leave on the disk.
 
     Deletions may use the last free space, and updates may use more than additions. For example,
@@ -685,7 +685,7 @@ def _kept_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int
     A record that one replica accepted just before the others filled up must not block reads of that
     name.
     """
-    is_less = old is not None and (message.size < old.size or size < old.whole_bytes)
+    is_less = old is not None and (message.size < old.size or size < old.total_body_bytes)
     if message.settles or is_less or (old is not None and size <= CHANGED_RECORD_BYTES):
         return CHANGE_RESERVE_BYTES
     return FULL_RESERVE_BYTES if size > SMALL_RECORD_BYTES else FULL_RESERVE_BYTES // 2
@@ -743,13 +743,13 @@ def _reply_page(
     connection.reply(call, wire.OK, b"", page)
 
 
-def told_of(device: Device, range_id: bytes) -> RangeFence:
+def range_fence_of(device: Device, range_id: bytes) -> RangeFence:
     """Return the range floor and device generation to include in a register reply."""
     floor = device.reclaim.floor(range_id)
     return RangeFence(b"" if floor == ZERO else floor, device.generation.number)
 
 
-def held_of(row: RegisterRow, fence: RangeFence) -> bytes:
+def encode_replica_state(row: RegisterRow, fence: RangeFence) -> bytes:
     """Encode the reply head that describes a stored register."""
     return wire.encode(
         wire.ReplicaState(
@@ -785,7 +785,7 @@ def _reply_verified(
         return
     front = row.summary_bytes + row.meta_bytes
     body = data if want == wire.WANT_ALL else data[:front]
-    connection.reply(call, wire.OK, held_of(row, told), body)
+    connection.reply(call, wire.OK, encode_replica_state(row, told), body)
 
 
 def _harmless(message: wire.Accept, floor: bytes) -> bool:

@@ -13,7 +13,7 @@ from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
 from objectd import wire
 from objectd.device import Device
-from objectd.generation import Named
+from objectd.generation import ReferenceRow
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.rpc.blobs import status_of
@@ -68,12 +68,12 @@ class SweepCalls:
     def _naming(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_naming_call(call.head)
         generation = device.generation
-        if not _known(device, message):
+        if not _can_serve(device, message):
             connection.reply(call, wire.ABSENT)
             return
         walk = generation.replaced if message.replaced else generation.held
         looked = size = 0
-        last, references = b"", list[Named]()
+        last, references = b"", list[ReferenceRow]()
         for reference in itertools.islice(walk(message.after), LOOKED_MAX):
             looked += 1
             last = reference.key
@@ -83,7 +83,7 @@ class SweepCalls:
                 if size > PAGE_BYTES:
                     break
         more = looked == LOOKED_MAX or size > PAGE_BYTES
-        self._spawn(_tell(device, connection, call, references, last if more else b""))
+        self._spawn(_send_references(device, connection, call, references, last if more else b""))
 
     @staticmethod
     def _touch(device: Device, connection: ServerConnection, call: Frame) -> None:
@@ -96,8 +96,12 @@ class SweepCalls:
         device.generation.touch(message.blobs, stamps, done)
 
 
-async def _tell(
-    device: Device, connection: ServerConnection, call: Frame, references: list[Named], after: bytes
+async def _send_references(
+    device: Device,
+    connection: ServerConnection,
+    call: Frame,
+    references: list[ReferenceRow],
+    after: bytes,
 ) -> None:
     """Reply with the records' metadata.
 
@@ -115,13 +119,13 @@ async def _tell(
             return
         if meta:
             naming_rows.append(_row(reference, meta, replaced=message.replaced))
-    if not _known(device, message):
+    if not _can_serve(device, message):
         connection.reply(call, wire.ABSENT)
         return
     connection.reply(call, wire.OK, b"", wire.encode(wire.Naming(naming_rows, after)))
 
 
-def _known(device: Device, message: wire.NamingCall) -> bool:
+def _can_serve(device: Device, message: wire.NamingCall) -> bool:
     """Return True if the device has complete data for the requested generation."""
     generation = device.generation
     if not message.number:
@@ -129,7 +133,7 @@ def _known(device: Device, message: wire.NamingCall) -> bool:
     return generation.number == message.number and generation.whole
 
 
-def _row(reference: Named, meta: bytes, *, replaced: bool) -> wire.NamingRow:
+def _row(reference: ReferenceRow, meta: bytes, *, replaced: bool) -> wire.NamingRow:
     assert reference.row is not None
     if replaced:
         return wire.NamingRow(b"", b"", reference.row.ballot, meta)
@@ -137,7 +141,7 @@ def _row(reference: Named, meta: bytes, *, replaced: bool) -> wire.NamingRow:
     return wire.NamingRow(range_id, reference.row.name or key, reference.row.ballot, meta)
 
 
-async def _meta_of(device: Device, reference: Named, *, replaced: bool) -> bytes:
+async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -> bytes:
     """Return a register's metadata, or empty bytes if it was replaced meanwhile.
 
     It is then listed with the replaced records.
@@ -165,7 +169,7 @@ async def _meta(device: Device, row: RegisterRow) -> bytes:
         raise Corrupt("Damaged", "its body is lost here")
     if row.meta or not row.meta_bytes:
         return row.meta
-    body = await device.log.read(row.place.segment, row.body_offset, row.whole_bytes)
+    body = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
     if wire.digest_of(body) != row.digest:
         raise Corrupt("BadRecord", "its body does not verify")
     return body[row.summary_bytes : row.summary_bytes + row.meta_bytes]

@@ -93,7 +93,7 @@ class Grant(NamedTuple):
             by_role and bool(principal.account) and self.grantee == canonical_id(principal.account)
         )
 
-    def gives(self, permission: str) -> bool:
+    def includes(self, permission: str) -> bool:
         """Return True if the grant includes a permission."""
         return self.permission in {permission, FULL_CONTROL}
 
@@ -169,11 +169,11 @@ def grantee(kind: str, value: str, resolve: Resolve | None = None) -> str:
     return value
 
 
-def gives_others(grants: Grants, owner: str, permission: str | None = None) -> bool:
+def grants_to_others(grants: Grants, owner: str, permission: str | None = None) -> bool:
     """Return True if a grantee other than `owner` has `permission` (any, if None)."""
     owner_id = canonical_id(owner)
     return any(
-        grant.grantee != owner_id and (permission is None or grant.gives(permission))
+        grant.grantee != owner_id and (permission is None or grant.includes(permission))
         for grant in grants
     )
 

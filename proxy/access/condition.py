@@ -291,10 +291,10 @@ class Condition(NamedTuple):
             return negated
         require_all = self.quantifier == "ForAllValues" or (negated and not self.quantifier)
         return (all_of if require_all else any_of)(
-            self._fits(text, context) for text in request_values
+            self._matches(text, context) for text in request_values
         )
 
-    def _fits(self, text: str, context: Context) -> bool | None:
+    def _matches(self, text: str, context: Context) -> bool | None:
         """Evaluate the condition for one of the request's values."""
         if text == UNKNOWN or len(text) > TEXT_CHARS_MAX:
             return None

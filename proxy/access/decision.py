@@ -135,7 +135,7 @@ def _find(
             return _by_person(question, bucket, object_)
         return _by_bucket(question, bucket, object_)
     except RingstackError as error:
-        if _keeps_policy(question):
+        if _can_manage_policy(question):
             return _Finding(
                 AccessDecision(True, "the bucket's operators can always replace its policy")
             )
@@ -182,7 +182,7 @@ def _target(question: AccessRequest) -> str:
     return f"{question.bucket}/{question.key}" if is_of_object else question.bucket
 
 
-def _keeps_policy(question: AccessRequest) -> bool:
+def _can_manage_policy(question: AccessRequest) -> bool:
     principal = question.principal
     return (
         question.own
@@ -201,7 +201,7 @@ def _by_policy(
     context = _context(question, object_)
     target = _target(question)
     denying = bucket_policy.denying(question.principal, question.action, target, context)
-    if denying is not None and not _keeps_policy(question):
+    if denying is not None and not _can_manage_policy(question):
         return _Finding(
             AccessDecision(False, f"{denying.label} of the policy denies it", final=True)
         )
@@ -297,7 +297,9 @@ def _grant(
     question: AccessRequest, grants: acl.Grants, permission: str, *, ignore_public: bool
 ) -> acl.Grant | None:
     for grant in acl.without_public(grants) if ignore_public else grants:
-        if grant.gives(permission) and grant.reaches(question.principal, by_role=question.by_role):
+        if grant.includes(permission) and grant.reaches(
+            question.principal, by_role=question.by_role
+        ):
             return grant
     return None
 

@@ -227,7 +227,7 @@ def _parse(text: str, subject: _Subject) -> Policy:
     _check_fields(document, _FIELDS)
     version = document.get("Version", VERSIONS[0])
     if version not in VERSIONS:
-        raise malformed(f"The policy must contain a valid version string: {_shown(version)}")
+        raise malformed(f"The policy must contain a valid version string: {_excerpt(version)}")
     if not isinstance(document.get("Id", ""), str):
         raise malformed("Id must be a string.")
     element = document.get("Statement")
@@ -262,11 +262,11 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(result) < len(pairs):
         names = [name for name, _ in pairs]
         twice = next(name for name in names if names.count(name) > 1)
-        raise malformed(f"Duplicate field {_shown(twice)}")
+        raise malformed(f"Duplicate field {_excerpt(twice)}")
     return result
 
 
-def _shown(value: Any) -> str:
+def _excerpt(value: Any) -> str:
     """Truncate a policy value for use in an error message."""
     return str(value)[:200]
 
@@ -274,7 +274,7 @@ def _shown(value: Any) -> str:
 def _check_fields(document: Mapping[str, Any], allowed_fields: frozenset[str]) -> None:
     for name in document:
         if name not in allowed_fields:
-            raise malformed(f"Unknown field {_shown(name)}")
+            raise malformed(f"Unknown field {_excerpt(name)}")
 
 
 def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables: bool) -> Statement:
@@ -287,17 +287,17 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
     effect = raw_statement.get("Effect")
     if effect not in ("Allow", "Deny"):
         raise malformed(
-            f"Invalid effect: {_shown(effect)}"
+            f"Invalid effect: {_excerpt(effect)}"
             if "Effect" in raw_statement
             else "Missing required field Effect"
         )
-    principals, but_principals = _one_of(
+    principals, but_principals = _element_or_negation(
         raw_statement, "Principal", "*" if not subject.has_principal else None
     )
     if but_principals and effect == "Allow":
         raise malformed("Allow with NotPrincipal is not allowed.")
-    action_names, but_actions = _one_of(raw_statement, "Action")
-    resources, but_resources = _one_of(
+    action_names, but_actions = _element_or_negation(raw_statement, "Action")
+    resources, but_resources = _element_or_negation(
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
     patterns = tuple(
@@ -319,7 +319,7 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
     return statement._replace(uses_object_tags=uses_tags)
 
 
-def _one_of(
+def _element_or_negation(
     raw_statement: Mapping[str, Any], name: str, implied: str | None = None
 ) -> tuple[Any, bool]:
     """Return the value of an element or its `Not` form, and whether it is negated.
@@ -353,16 +353,16 @@ def _principals(value: Any, resolved_names: People) -> Principals:
     if value == "*":
         return Principals(everybody=True)
     if not isinstance(value, dict) or not value:
-        raise malformed(f"Invalid principal in policy: {_shown(value)}")
+        raise malformed(f"Invalid principal in policy: {_excerpt(value)}")
     accounts, canonical_ids = set(), set()
     people: dict[str, set[tuple[str, str]]] = {"user": set(), "role": set()}
     everybody = False
     for kind, entries in value.items():
         if kind not in _PRINCIPAL_TYPES:
-            raise malformed(f"Invalid principal in policy: {_shown(kind)}")
+            raise malformed(f"Invalid principal in policy: {_excerpt(kind)}")
         for text in _texts(entries, "Principal"):
             if text != "*" and ("*" in text or "?" in text):
-                raise malformed(f"Invalid principal in policy: {_shown(text)}")
+                raise malformed(f"Invalid principal in policy: {_excerpt(text)}")
             match = _PRINCIPAL_ARN.match(text)
             if kind == "CanonicalUser" and _CANONICAL_ID.match(text):
                 canonical_ids.add(text)
@@ -374,7 +374,7 @@ def _principals(value: Any, resolved_names: People) -> Principals:
             elif kind == "AWS" and (match is not None or _ACCOUNT.match(text)):
                 accounts.add(project_of(text if match is None else match[1]))
             elif kind in {"AWS", "CanonicalUser"} or text == "*":
-                raise malformed(f"Invalid principal in policy: {_shown(text)}")
+                raise malformed(f"Invalid principal in policy: {_excerpt(text)}")
     return Principals(
         everybody,
         frozenset(accounts),
@@ -420,7 +420,7 @@ def check_principals_exist(principal_names: Iterable[PrincipalName], ids: People
     """
     for principal_name in principal_names:
         if principal_name.text not in ids:
-            raise malformed(f"Invalid principal in policy: {_shown(principal_name.text)}")
+            raise malformed(f"Invalid principal in policy: {_excerpt(principal_name.text)}")
 
 
 def people_of(principal_names: Iterable[PrincipalName], ids: People) -> dict[str, Sequence[str]]:
@@ -440,14 +440,14 @@ def _resource(text: str, subject: _Subject, *, variables: bool) -> Template:
     path = text.removeprefix(ARN_OF_BUCKETS)
     is_role = not subject.bucket and _ROLE_ARN.match(text) is not None
     if path == text and text != "*" and not is_role:
-        raise malformed(f"Policy has invalid resource: {_shown(text)}")
+        raise malformed(f"Policy has invalid resource: {_excerpt(text)}")
     try:
         pattern = template(path, wild=True, variables=variables)
     except ValueError:
-        raise malformed(f"Policy has invalid resource: {_shown(text)}") from None
+        raise malformed(f"Policy has invalid resource: {_excerpt(text)}") from None
     _check_variables(pattern)
     if not _kinds([pattern], subject):
-        raise malformed(f"Policy has invalid resource: {_shown(text)}")
+        raise malformed(f"Policy has invalid resource: {_excerpt(text)}")
     return pattern
 
 
@@ -473,9 +473,9 @@ def _actions(names: Sequence[str], kinds: set[str], *, but: bool) -> frozenset[s
     for name in names:
         matching = actions_like(name)
         if not matching:
-            raise malformed(f"Policy has invalid action: {_shown(name)}")
+            raise malformed(f"Policy has invalid action: {_excerpt(name)}")
         if not (but or any(NAMED[action] in kinds for action in matching)):
-            text = f"Action does not apply to any resource(s) in statement: {_shown(name)}"
+            text = f"Action does not apply to any resource(s) in statement: {_excerpt(name)}"
             raise malformed(text)
         matched_actions |= matching
     return frozenset(NAMED) - matched_actions if but else matched_actions
@@ -487,21 +487,21 @@ def _conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
     result = []
     for name, keys in element.items():
         if not isinstance(keys, dict):
-            raise malformed(f"Invalid Condition type: {_shown(name)}")
+            raise malformed(f"Invalid Condition type: {_excerpt(name)}")
         for key, value in keys.items():
             lower = key.lower()
             if not condition.is_key(lower):
-                raise malformed(f"Policy has an invalid condition key: {_shown(key)}")
+                raise malformed(f"Policy has an invalid condition key: {_excerpt(key)}")
             texts = [_scalar(item, key) for item in (value if isinstance(value, list) else [value])]
             try:
                 clause = condition.condition(name, lower, texts, variables=variables)
             except KeyError:
-                raise malformed(f"Invalid Condition type: {_shown(name)}") from None
+                raise malformed(f"Invalid Condition type: {_excerpt(name)}") from None
             except ValueError:
-                text = f"Invalid value for {_shown(name)} of {_shown(key)}"
+                text = f"Invalid value for {_excerpt(name)} of {_excerpt(key)}"
                 raise malformed(text) from None
             if not texts:
-                raise malformed(f"Condition without a value: {_shown(key)}")
+                raise malformed(f"Condition without a value: {_excerpt(key)}")
             for pattern in clause.values:
                 _check_variables(pattern)
             result.append(clause)
@@ -511,7 +511,7 @@ def _conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
 def _check_variables(pattern: Any) -> None:
     for variable in pattern.variables if isinstance(pattern, Template) else ():
         if not condition.is_key(variable.key):
-            raise malformed(f"Policy has an invalid variable: {_shown(variable.key)}")
+            raise malformed(f"Policy has an invalid variable: {_excerpt(variable.key)}")
 
 
 def _scalar(value: Any, key: str) -> str:
@@ -519,7 +519,7 @@ def _scalar(value: Any, key: str) -> str:
         return "true" if value else "false"
     if isinstance(value, str | int | float):
         return str(value)
-    raise malformed(f"Invalid value of {_shown(key)}")
+    raise malformed(f"Invalid value of {_excerpt(key)}")
 
 
 def check_bucket_keys(policy: Policy) -> None:
@@ -542,7 +542,7 @@ def _reject_keys(policy: Policy, prefixes: tuple[str, ...]) -> None:
     for statement in policy.statements:
         for key in statement.condition_keys():
             if key.startswith(prefixes):
-                raise malformed(f"Policy has an invalid condition key: {_shown(key)}")
+                raise malformed(f"Policy has an invalid condition key: {_excerpt(key)}")
 
 
 def check_cost(policy: Policy) -> None:

@@ -54,6 +54,6 @@ def _decoded(text: str) -> BucketEncryption:
         raise Corrupt("BadDefault", "a container's encryption cannot be read") from None
 
 
-def kept(default: BucketEncryption) -> str:
+def encode_default(default: BucketEncryption) -> str:
     """Encode default encryption settings as an attribute value."""
     return msgspec.json.encode(default).decode()

@@ -133,7 +133,7 @@ class Piece(NamedTuple):
     start: int
     end: int
 
-    def opened(self, data: bytes | memoryview) -> bytes:
+    def decrypt(self, data: bytes | memoryview) -> bytes:
         """Decrypt the chunk and return the requested bytes.
 
         Raise Corrupt if it fails authentication.

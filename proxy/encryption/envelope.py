@@ -66,7 +66,7 @@ class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
         """The object's encryption method, without any customer key."""
         return Method(self.kind, self.key_id, self.context, self.bucket_key)
 
-    def bound(self, where: ObjectName) -> bytes:
+    def associated_data(self, where: ObjectName) -> bytes:
         """Return the associated data that must be unchanged to unwrap the key."""
         return _encode((object_path(where), self.kind, self.key_id, self.context, self.layout))
 

@@ -143,13 +143,13 @@ class NamedKeys(Protocol):
         ...
 
 
-class _Kept(msgspec.Struct, array_like=True, frozen=True):
+class _WrappedKey(msgspec.Struct, array_like=True, frozen=True):
     master: bytes
     sealed: bytes
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_kept = msgspec.msgpack.Decoder(_Kept).decode
+_decode_kept = msgspec.msgpack.Decoder(_WrappedKey).decode
 _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 
 
@@ -196,7 +196,7 @@ class StoredKeys:
     async def _write(self, name: str, key: NamedKey, old: StoredObject | None) -> NamedKey:
         """Store a key, or raise PreconditionFailed if it changed since `old` was read."""
         salt = self._env.random_bytes(SALT_BYTES)
-        wrapped = _Kept(*self._masters.current().seal(_encode(key), _bound(name), salt))
+        wrapped = _WrappedKey(*self._masters.current().seal(_encode(key), _bound(name), salt))
         draft = Draft("application/octet-stream", {}, etag=self._env.random_bytes(16).hex())
 
         def check(record: ObjectRecord | None) -> None:

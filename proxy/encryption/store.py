@@ -132,7 +132,7 @@ class EncryptedStore:
 
     # -- Views ------------------------------------------------------------------------------------
 
-    def _seen(self, view: View) -> EncryptedStore:
+    def _with_view(self, view: View) -> EncryptedStore:
         return EncryptedStore(
             self._store,
             self._env,
@@ -149,15 +149,15 @@ class EncryptedStore:
 
     def with_opaque_tags(self) -> EncryptedStore:
         """Return a view whose entity tags are MD5s only where S3 documents that."""
-        return self._seen(self._view._replace(shows_md5=False))
+        return self._with_view(self._view._replace(shows_md5=False))
 
     def for_request(self, parameters: SseParameters) -> EncryptedStore:
         """Return a view with one request's encryption parameters."""
-        return self._seen(self._view._replace(asked=parameters))
+        return self._with_view(self._view._replace(asked=parameters))
 
     def for_part(self, upload: StoredObject, number: int) -> EncryptedStore:
         """Return a view for writing a part, which is encrypted like its upload."""
-        return self._seen(self._view._replace(part=Part(upload, number)))
+        return self._with_view(self._view._replace(part=Part(upload, number)))
 
     # -- Keys -------------------------------------------------------------------------------------
 
@@ -185,7 +185,9 @@ class EncryptedStore:
         """
         if method.kind != CUSTOMER:
             return key.packed
-        return envelope.wrap(method.customer_key, key.packed, _own(where), self._salt())
+        return envelope.wrap(
+            method.customer_key, key.packed, _customer_key_binding(where), self._salt()
+        )
 
     def _sealed(
         self, keys: Keys, where: ObjectName, method: Method, secret: bytes, layout: Layout
@@ -195,7 +197,7 @@ class EncryptedStore:
         def attributes_of(plain_attributes: Mapping[str, str]) -> dict[str, str]:
             method_fields = (method.kind, method.key_id, method.context, method.bucket_key)
             new = EncryptionEnvelope(*method_fields, b"", b"", layout)
-            bound = new.bound(where)
+            bound = new.associated_data(where)
             master, sealed = keys.seal(secret, bound, self._salt())
             hidden = envelope.sensitive_attributes(plain_attributes) if method.is_opaque else {}
             wrapped_hidden = b""
@@ -213,13 +215,15 @@ class EncryptedStore:
     async def _hidden(self, where: ObjectName, sealed: EncryptionEnvelope) -> dict[str, str]:
         """Decrypt the attributes that are hidden from readers without the store's keys."""
         keys = await self._keys(sealed.method)
-        packed = keys.open(sealed.master, sealed.hidden, sealed.bound(where) + envelope.HIDDEN)
+        packed = keys.open(
+            sealed.master, sealed.hidden, sealed.associated_data(where) + envelope.HIDDEN
+        )
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
     async def _secret(self, where: ObjectName, sealed: EncryptionEnvelope) -> bytes:
         """Unwrap the envelope's secret. Raise Corrupt, Refused or Unavailable on failure."""
         keys = await self._keys(sealed.method)
-        return keys.open(sealed.master, sealed.sealed, sealed.bound(where))
+        return keys.open(sealed.master, sealed.sealed, sealed.associated_data(where))
 
     async def _data_key(
         self, where: ObjectName, sealed: EncryptionEnvelope, customer_key: bytes
@@ -232,7 +236,7 @@ class EncryptedStore:
         if sealed.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            opened = envelope.unwrap(customer_key, secret, _own(where))
+            opened = envelope.unwrap(customer_key, secret, _customer_key_binding(where))
             if opened is None:
                 raise Refused("WrongCustomerKey", "The object was stored with another key.")
             secret = opened
@@ -250,7 +254,10 @@ class EncryptedStore:
         if sealed is None or method is None:
             return False
         secret = await self._secret(upload.where, sealed)
-        return envelope.unwrap(method.customer_key, secret, _own(upload.where)) is not None
+        return (
+            envelope.unwrap(method.customer_key, secret, _customer_key_binding(upload.where))
+            is not None
+        )
 
     # -- Reading ----------------------------------------------------------------------------------
 
@@ -284,7 +291,7 @@ class EncryptedStore:
         if key is not None:
             if stored.inline:
                 plan = chunks.plan(sealed.layout, key.key, 0, size)
-                inline = b"".join(_opened_whole(plan.pieces, stored.inline))
+                inline = b"".join(_decrypt_all(plan.pieces, stored.inline))
             if self._shows_md5 and sealed.method.is_opaque and len(etag) == 2 * len(key.md5):
                 etag = key.md5.hex()  # Entity tags of manifests and links are longer.
         attributes = stored.record.attributes
@@ -334,7 +341,7 @@ class EncryptedStore:
                     missing = piece.length - len(chunk)
                     chunk = memoryview(b"".join((chunk, rest[:missing])))
                     rest = rest[missing:]
-                ready.append(piece.opened(chunk))
+                ready.append(piece.decrypt(chunk))
             yield b"".join(ready)
         finally:
             close = getattr(stored, "aclose", None)
@@ -749,10 +756,10 @@ def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
     return Body(salt, record.size)
 
 
-def _opened_whole(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
+def _decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
     at = 0
     for piece in pieces:
-        yield piece.opened(stored[at : at + piece.length])
+        yield piece.decrypt(stored[at : at + piece.length])
         at += piece.length
 
 
@@ -761,7 +768,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
         yield data
 
 
-def _own(where: ObjectName) -> bytes:
+def _customer_key_binding(where: ObjectName) -> bytes:
     """Return the associated data for wrapping with a customer key."""
     return "\0".join(envelope.object_path(where)).encode()
 

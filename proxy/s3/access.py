@@ -47,7 +47,7 @@ def _missing(call: Call, code: str) -> S3Error:
 # -- Policy ---------------------------------------------------------------------------------------
 
 
-def _check_own(call: Call) -> None:
+def _require_bucket_account(call: Call) -> None:
     """Raise MethodNotAllowed unless the caller is of the bucket's account or an admin.
 
     Other accounts cannot manage the policy, regardless of their grants.
@@ -67,13 +67,13 @@ async def _policy(call: Call) -> str:
 
 async def get_bucket_policy(call: Call) -> Response:
     """Handle GetBucketPolicy: return the document as it was submitted."""
-    _check_own(call)
+    _require_bucket_account(call)
     return Response(200, [JSON_TYPE], (await _policy(call)).encode())
 
 
 async def put_bucket_policy(call: Call) -> Response:
     """Handle PutBucketPolicy. The public access block may reject a public policy."""
-    _check_own(call)
+    _require_bucket_account(call)
     bucket = await _attributes(call)
     try:
         text = (await call.text()).decode()
@@ -96,7 +96,7 @@ async def put_bucket_policy(call: Call) -> Response:
 
 async def delete_bucket_policy(call: Call) -> Response:
     """Handle DeleteBucketPolicy."""
-    _check_own(call)
+    _require_bucket_account(call)
     await _set(call, {policy.ATTRIBUTE: None, policy.PEOPLE_ATTRIBUTE: None})
     return Response(204)
 
@@ -117,7 +117,7 @@ def _flag(value: bool) -> str:  # noqa: FBT001 - it is what is shown
 async def get_bucket_acl(call: Call) -> Response:
     """Handle GetBucketAcl: return the effective ACL, as Amazon does."""
     bucket = await _attributes(call)
-    return _shown(call, bucket, bucket, call.account)
+    return _acl_response(call, bucket, bucket, call.account)
 
 
 async def get_object_acl(call: Call) -> Response:
@@ -125,10 +125,10 @@ async def get_object_acl(call: Call) -> Response:
     stored_object = await find(call, call.snapshot(version_of(call.query)))
     object_ = stored_object.record.attributes
     bucket = await _attributes(call)
-    return _shown(call, bucket, object_, ownership.owner_of(bucket, call.account, object_))
+    return _acl_response(call, bucket, object_, ownership.owner_of(bucket, call.account, object_))
 
 
-def _shown(
+def _acl_response(
     call: Call, bucket: Mapping[str, str], resource: Mapping[str, str], owner: str
 ) -> Response:
     text = resource.get(lists.ATTRIBUTE) if ownership.has_acls(bucket) else None
@@ -143,9 +143,9 @@ def _shown(
 async def put_bucket_acl(call: Call) -> Response:
     """Handle PutBucketAcl."""
     bucket = await _attributes(call)
-    grants = await _asked(call, call.account)
+    grants = await _requested_grants(call, call.account)
     _check_grants(bucket, grants, call.account)
-    foreign = lists.gives_others(grants, call.account, lists.WRITE)
+    foreign = lists.grants_to_others(grants, call.account, lists.WRITE)
     await _set(call, {lists.ATTRIBUTE: lists.to_attribute(grants, call.account)}, foreign=foreign)
     return Response(200)
 
@@ -156,7 +156,7 @@ async def put_object_acl(call: Call) -> Response:
     object_ = (await find(call, call.snapshot(version_id))).record.attributes
     bucket = await _attributes(call)
     owner = ownership.owner_of(bucket, call.account, object_)
-    grants = await _asked(call, owner)
+    grants = await _requested_grants(call, owner)
     _check_grants(bucket, grants, owner)
     acl_attribute = lists.to_attribute(grants, owner)
 
@@ -174,7 +174,7 @@ async def put_object_acl(call: Call) -> Response:
     return Response(200)
 
 
-async def _asked(call: Call, owner: str) -> Grants:
+async def _requested_grants(call: Call, owner: str) -> Grants:
     """Return the ACL from a request's headers or body."""
     if not acl.has_headers(call.headers):
         return acl.of_document(await _document(call), owner)
@@ -242,14 +242,14 @@ def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str
         if acl_attribute is not None:
             _check_ownership(result, grants, account)
             result[lists.ATTRIBUTE] = acl_attribute
-        if lists.gives_others(grants, account, lists.WRITE):
+        if lists.grants_to_others(grants, account, lists.WRITE):
             result[FOREIGN_ATTRIBUTE] = "1"
     return result
 
 
 def _check_ownership(bucket: Mapping[str, str], grants: Grants, account: str) -> None:
     """Reject disabling ACLs while the bucket's ACL grants access to others."""
-    if not ownership.has_acls(bucket) and lists.gives_others(grants, account):
+    if not ownership.has_acls(bucket) and lists.grants_to_others(grants, account):
         raise S3Error("InvalidBucketAclWithObjectOwnership")
 
 

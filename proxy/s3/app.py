@@ -151,7 +151,7 @@ def _handlers() -> dict[str, Handler]:
         elif name in bucket.EMPTY:
             table[name] = partial(bucket.empty, operation=name)
         elif name in bucket.SETTINGS:
-            table[name] = partial(bucket.keep_default, operation=name)
+            table[name] = partial(bucket.accept_default, operation=name)
         elif operation.built and operation.method == "DELETE" and name not in table:
             table[name] = partial(bucket.forget, operation=name)
     return table
@@ -177,7 +177,7 @@ class S3Front:
         domains: Sequence[str] = ("localhost", "s3.localhost"),
         classes: Policies = MappingProxyType({}),
     ) -> None:
-        self._store = encryption.as_shown(store)
+        self._store = encryption.s3_view(store)
         self._directory = Directory(env, store)
         self._cross_origin = cors_handlers.CrossOrigin(self._directory)
         self._quotas = Quotas(store)
@@ -228,7 +228,7 @@ class S3Front:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             response = self._refuse(request, S3Error("InternalError"), request_id)
         if b"origin" in request.headers and request.method != "OPTIONS":
-            response.headers += await self._told_to_pages(request)
+            response.headers += await self._cors_headers(request)
         if b"sec-fetch-site" in request.headers and b"authorization" in request.headers:
             response.headers.append(SIGNER_ONLY)
         return response
@@ -240,7 +240,7 @@ class S3Front:
             )
         pairs = query_pairs(request.query)
         if request.method == "OPTIONS":
-            account = await self._account_named(request)
+            account = await self._claimed_account(request)
             return await self._cross_origin.preflight(request, self._target(request), account)
         message = Message(request.method, request.path, pairs, request.headers)
         proven = await self._verify(message)
@@ -347,15 +347,15 @@ class S3Front:
         )
         return await post.post_object(upload, request.headers[b"content-type"].decode("latin-1"))
 
-    async def _told_to_pages(self, request: Request) -> Sequence[tuple[str, str]]:
+    async def _cors_headers(self, request: Request) -> Sequence[tuple[str, str]]:
         """Return the CORS headers for the response, if the origin is allowed."""
         try:
-            account, target = await self._account_named(request), self._target(request)
+            account, target = await self._claimed_account(request), self._target(request)
         except RingstackError:
             return ()
         return await self._cross_origin.headers(request, target, account)
 
-    async def _account_named(self, request: Request) -> str:
+    async def _claimed_account(self, request: Request) -> str:
         """Return the account of a request's access key, unverified, or "" if none."""
         pairs = query_pairs(request.query)
         message = Message(request.method, request.path, pairs, request.headers)

@@ -19,7 +19,7 @@ NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSiz
 
 async def get_object_attributes(call: Call) -> Response:
     """Handle GetObjectAttributes."""
-    requested = _asked(call)
+    requested = _requested_attributes(call)
     source = await open_source(call, call.snapshot(version_of(call.query)))
     record = source.record
     parts: list[str] = []
@@ -40,7 +40,7 @@ async def get_object_attributes(call: Call) -> Response:
     )
 
 
-def _asked(call: Call) -> frozenset[str]:
+def _requested_attributes(call: Call) -> frozenset[str]:
     header = call.header(b"x-amz-object-attributes") or ""
     names = frozenset(name.strip() for name in header.split(",") if name.strip())
     if not names or not names <= NAMES:

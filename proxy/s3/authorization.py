@@ -31,11 +31,11 @@ from proxy.bucket_directory import BucketLocation
 from proxy.encryption.envelope import name_of
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
-from proxy.s3.condition import tells
+from proxy.s3.condition import reveals_object
 from proxy.s3.errors import S3Error
 from proxy.s3.route import source_path
 from proxy.s3.sigv4 import parse_time
-from proxy.s3.versioning import shown, version_of
+from proxy.s3.versioning import format_version_id, version_of
 from proxy.snapshot import Snapshot
 from store.contract import Check
 from store.record import OBJECTS, UPLOADS, ObjectName, ObjectRecord
@@ -161,7 +161,7 @@ async def _allow(call: Call, operation: str) -> None:
     await require_addressed(call, action, version_id)
     if name == "PutObject" and b"x-amz-tagging" in call.headers:
         await require_addressed(call, "s3:PutObjectTagging")
-    if name in CHANGES and tells(call.headers):
+    if name in CHANGES and reveals_object(call.headers):
         read = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
         await require_addressed(call, read, version_id)
     if name.endswith("Attributes"):  # The attributes reveal the object's content.
@@ -199,7 +199,7 @@ async def _inherited_values(call: Call) -> Told:
     values: dict[str, Sequence[str]] = {f"s3:{name}": () for name in upload.INHERITED_HEADERS}
     values |= _header_values(upload.initial_headers(attributes))
     values |= request_tag_conditions(attributes.get(TAGS_ATTRIBUTE, ""))
-    values |= lock.told(attributes, call.env.wall_us())
+    values |= lock.condition_values(attributes, call.env.wall_us())
     return values
 
 
@@ -358,7 +358,7 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
         if key in call.query and not call.key:
             values["s3:" + key] = (call.query[key],)
     if version is not None:
-        values["s3:versionid"] = (shown(version),)
+        values["s3:versionid"] = (format_version_id(version),)
     elif "versionId" in call.query:
         values["s3:versionid"] = (call.query["versionId"],)
     if (
@@ -366,14 +366,14 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
         or call.headers.get(b"x-amz-tagging-directive") == b"REPLACE"
     ):  # Otherwise, the copy does not get the request's tags.
         values |= request_tag_conditions(call.header(b"x-amz-tagging") or "")
-    values |= _lock_told(call, now_us)
+    values |= _lock_conditions(call, now_us)
     if call.identity.account:
-        values |= _signature_told(call, now_us)
+        values |= _signature_conditions(call, now_us)
     values |= call.told
     return values
 
 
-def _signature_told(call: Call, now_us: int) -> Told:
+def _signature_conditions(call: Call, now_us: int) -> Told:
     """Return the condition values for a request's signature.
 
     Older presigned URLs and forms have no signing time, so conditions on the age are undecidable.
@@ -389,12 +389,12 @@ def _signature_told(call: Call, now_us: int) -> Told:
     }
 
 
-def _lock_told(call: Call, now_us: int) -> Told:
+def _lock_conditions(call: Call, now_us: int) -> Told:
     """Return the condition values for retention and legal hold headers.
 
     Invalid headers are ignored here and rejected by the handler.
     """
     try:
-        return lock.told(lock.of_headers(call.headers, now_us), now_us)
+        return lock.condition_values(lock.of_headers(call.headers, now_us), now_us)
     except S3Error:
         return {}

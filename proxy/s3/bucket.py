@@ -281,7 +281,10 @@ async def put_bucket_lifecycle(call: Call) -> Response:
     new_ids = iter(lambda: call.env.random_bytes(16).hex(), "")
     rules = lifecycle.of_document(await call.document("LifecycleConfiguration"), new_ids)
     minimum = lifecycle.minimum_of_header(call.header(lifecycle.MINIMUM_HEADER.encode()))
-    change = {lifecycle.ATTRIBUTE: lifecycle.kept(rules), lifecycle.MINIMUM_ATTRIBUTE: minimum}
+    change = {
+        lifecycle.ATTRIBUTE: lifecycle.encode_rules(rules),
+        lifecycle.MINIMUM_ATTRIBUTE: minimum,
+    }
     await expiration.note(call.env, call.store, call.account, call.bucket)
     await call.store.update_container(call.account, call.bucket, change)
     # A lifecycle pass with the old rules may have started, or even finished, since the first note.
@@ -308,7 +311,7 @@ async def empty(call: Call, operation: str) -> Response:
     return xml_response(EMPTY[operation])
 
 
-async def keep_default(call: Call, operation: str) -> Response:
+async def accept_default(call: Call, operation: str) -> Response:
     """Accept a configuration that equals the default, and reject any other.
 
     Clients send the default to turn a feature off. Other values raise NotImplemented.

@@ -102,7 +102,7 @@ class Call:
         """Return the name of another record in the same bucket."""
         return ObjectName(self.place.account, self.bucket, name, space)
 
-    async def room(self, size: int | None, *, part: bool = False) -> int | None:
+    async def remaining_quota(self, size: int | None, *, part: bool = False) -> int | None:
         """Return the bytes that quotas still allow in the bucket, or None if unlimited.
 
         `size` is the size of the upload, if known.
@@ -111,7 +111,7 @@ class Call:
             QuotaExceeded: The upload exceeds a quota.
             NotFound: The bucket is missing.
         """
-        return await self.quotas.room(
+        return await self.quotas.remaining_bytes(
             self.account, self.bucket, size, now_us=self.env.wall_us(), part=part
         )
 

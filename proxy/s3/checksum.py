@@ -134,7 +134,7 @@ def check_value(algorithm: Algorithm, value: str) -> str:
     return value
 
 
-def named(name: str) -> Algorithm:
+def algorithm_by_name(name: str) -> Algorithm:
     """Return the algorithm with an API name, or raise InvalidRequest."""
     algorithm = ALGORITHMS.get(name.upper())
     if algorithm is None:
@@ -165,7 +165,7 @@ def of_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
     return header_checksum
 
 
-def wanted(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
+def requested_checksum(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
     """Return the checksum that an upload's headers declare, or None.
 
     Raise InvalidRequest if the headers are invalid or inconsistent.
@@ -180,7 +180,7 @@ def wanted(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
     if trailer is not None:
         result = _trailing(trailer, result)
     if announced is not None:
-        algorithm = named(announced.decode("latin-1"))
+        algorithm = algorithm_by_name(announced.decode("latin-1"))
         if result is None:
             raise S3Error(
                 "InvalidRequest",

@@ -103,7 +103,7 @@ async def _complete(
     if completed is None and len(remaining_rows) == len(chosen):
         parts = choose(claims, upload.current_or(remaining_rows, rows))
         draft = _draft(call, upload_object.record, parts)
-        await call.room(sum(part.size for part in parts))
+        await call.remaining_quota(sum(part.size for part in parts))
         pieces = await _open_parts(call, parts)
         upload_object = await _enter(call, upload_object, parts)
         try:
@@ -282,7 +282,7 @@ async def _enter(
     previous_request = upload_object.record.attributes.get(upload.REQUEST, "")
     given_up = previous_request if forgotten else ""
     if previous_request and upload_object.record.attributes[upload.CHOSEN] != chosen:
-        given_up, forgotten = previous_request, not await _give_up(call, previous_request)
+        given_up, forgotten = previous_request, not await _cancel_previous(call, previous_request)
     request = (await call.store.new_request(call.where)).hex()
     completion = upload.Completion(chosen, request, forgotten)
     try:
@@ -295,7 +295,7 @@ async def _enter(
         raise no_such_upload(call.query["uploadId"]) from None
 
 
-async def _give_up(call: Call, request: str) -> bool:
+async def _cancel_previous(call: Call, request: str) -> bool:
     """Prevent an earlier attempt from creating an object.
 
     Return False if it is unknown whether the attempt created one. Raise NoSuchUpload if its object
@@ -375,7 +375,7 @@ def _answer(call: Call, record: ObjectRecord) -> Response:
         ),
         [
             *new_version_headers(record),
-            *encryption.shown(call.store, record),
+            *encryption.response_headers(call.store, record),
             *expiration_of(call.settings, call.key, record),
         ],
     )

@@ -132,7 +132,7 @@ def entry_condition(
     return WriteCondition(etag, None, _size(size), _moment(modified))
 
 
-def tells(headers: Mapping[bytes, bytes]) -> bool:
+def reveals_object(headers: Mapping[bytes, bytes]) -> bool:
     """Return True if a conditional write reveals more than the object's existence."""
     return any(headers.get(name, b"*").strip() != b"*" for name in _TELLING)
 

@@ -56,7 +56,7 @@ async def list_tags(call: Call, pairs: Pairs) -> Response:
     del pairs
     tags = "".join(
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
-        for key, value in tagging.decoded(await _kept(call))
+        for key, value in tagging.decoded(await _load_tags(call))
     )
     return xml_response(document("ListTagsForResourceResult", f"<Tags>{tags}</Tags>"))
 
@@ -68,7 +68,7 @@ async def tag(call: Call, pairs: Pairs) -> Response:
     if node is None:
         raise S3Error("MalformedXML")
     new_tags = dict(tagging.pairs_of(node))
-    await _keep(call, {**dict(tagging.decoded(await _kept(call))), **new_tags})
+    await _save_tags(call, {**dict(tagging.decoded(await _load_tags(call))), **new_tags})
     return Response(204)
 
 
@@ -77,17 +77,17 @@ async def untag(call: Call, pairs: Pairs) -> Response:
     gone = {value for name, value in pairs if name == "tagKeys"}
     if not gone:
         raise invalid_argument("tagKeys", "", "At least one key has to be named.")
-    tags = tagging.decoded(await _kept(call))
-    await _keep(call, {key: value for key, value in tags if key not in gone})
+    tags = tagging.decoded(await _load_tags(call))
+    await _save_tags(call, {key: value for key, value in tags if key not in gone})
     return Response(204)
 
 
-async def _kept(call: Call) -> str:
+async def _load_tags(call: Call) -> str:
     record = await call.store.get_container(call.account, call.bucket)
     return record.attributes.get(tagging.ATTRIBUTE, "")
 
 
-async def _keep(call: Call, tags: Mapping[str, str]) -> None:
+async def _save_tags(call: Call, tags: Mapping[str, str]) -> None:
     encoded_tags = tagging.encoded(tagging.checked(list(tags.items()), tagging.BUCKET_TAGS_MAX))
     await call.store.update_container(
         call.account, call.bucket, {tagging.ATTRIBUTE: encoded_tags or None}

@@ -34,7 +34,7 @@ from proxy.s3.object import render_checksum
 from proxy.s3.payload import PUT_BYTES_MAX
 from proxy.s3.route import check_key, source_path
 from proxy.s3.source import Source, open_source
-from proxy.s3.versioning import headers_of, shown, version_named
+from proxy.s3.versioning import format_version_id, headers_of, parse_version_id
 from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
 from store.decision import unchanged
@@ -53,7 +53,7 @@ def copy_source(header: str) -> tuple[str, str, bytes | None]:
     other value.
     """
     path, version = source_path(header)
-    version_id = None if version is None else version_named(version)
+    version_id = None if version is None else parse_version_id(version)
     bucket, slash, key = path.partition("/")
     if not bucket or not slash or not key or "\0" in path:
         raise invalid_argument(
@@ -82,7 +82,10 @@ async def open_copy_source(call: Call) -> Source:
     try:
         source = await open_source(call, snapshot)
     except NotFound as error:
-        fields = [("Key", key), *([] if version_id is None else [("VersionId", shown(version_id))])]
+        fields = [
+            ("Key", key),
+            *([] if version_id is None else [("VersionId", format_version_id(version_id))]),
+        ]
         raise S3Error(of_failure(error).code, fields=tuple(fields)) from None
     condition = read_condition(call.headers, b"x-amz-copy-source-")
     if condition is not None:
@@ -114,9 +117,9 @@ async def copy_object(call: Call) -> Response:
     replace = _directive(call, b"x-amz-metadata-directive") == REPLACE
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
     new = metadata.attributes(headers, tags=replace_tags)
-    new_only = access.of_new_object(call, headers) | await lock_enforcement.asked(call)
+    new_only = access.of_new_object(call, headers) | await lock_enforcement.requested_lock(call)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
-    algorithm = None if algorithm_name is None else checksum.named(algorithm_name)
+    algorithm = None if algorithm_name is None else checksum.algorithm_by_name(algorithm_name)
 
     copied: list[tuple[str, str]] = []
 
@@ -140,7 +143,7 @@ async def copy_object(call: Call) -> Response:
         [
             *headers_of(call, new_object.record),
             *copied,
-            *encryption.shown(call.store, new_object.record),
+            *encryption.response_headers(call.store, new_object.record),
             *expiration_of(call.settings, call.key, new_object.record),
         ],
     )
@@ -175,7 +178,7 @@ def source_headers(source: Source) -> list[tuple[str, str]]:
     record = source.found.record
     if record.versions is None:
         return []
-    return [("x-amz-copy-source-version-id", shown(record.version_id))]
+    return [("x-amz-copy-source-version-id", format_version_id(record.version_id))]
 
 
 def _check_source(call: Call, source: Source, *, changes: bool) -> None:
@@ -202,7 +205,7 @@ def _changes(call: Call, algorithm: Algorithm | None) -> bool:
     """
     is_old = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
     changing = (storage_class.HEADER.encode(), metadata.REDIRECT_HEADER.encode())
-    is_told = encryption.is_asked(call) or any(name in call.headers for name in changing)
+    is_told = encryption.is_requested(call) or any(name in call.headers for name in changing)
     is_bound = default_of(call.place.attributes) is not None
     return is_old or is_told or is_bound or algorithm is not None
 
@@ -242,7 +245,7 @@ async def _store(
     """Store the copy by referencing the source's blobs, or by streaming if necessary."""
     keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
     if source.found.where != call.where or source.large is not None or keeps_old_version:
-        await call.room(source.size)
+        await call.remaining_quota(source.size)
     condition = write_condition(call.headers)
     check = at_commit(call.answers, None if condition is None else condition.check)
     if algorithm is not None:

@@ -58,16 +58,16 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
     def allowed_origin(self, origin: str) -> str:
         """Return the Access-Control-Allow-Origin value, or "" if the origin is denied."""
         for pattern in self.origins:
-            if _fits(pattern, origin):
+            if _matches(pattern, origin):
                 return "*" if pattern == "*" else origin
         return ""
 
-    def fits(self, question: CorsRequest) -> bool:
+    def allows_request(self, question: CorsRequest) -> bool:
         """Return True if the rule allows the request's origin, method and headers."""
         if question.method not in self.methods or not self.allowed_origin(question.origin):
             return False
         allowed = [pattern.lower() for pattern in self.headers]
-        return all(any(_fits(pattern, name) for pattern in allowed) for name in question.headers)
+        return all(any(_matches(pattern, name) for pattern in allowed) for name in question.headers)
 
 
 def question_of(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
@@ -92,7 +92,7 @@ def answer_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[s
     """Return the CORS response headers of the first matching rule, or None."""
     if len(question.headers) > REQUESTED_HEADERS_MAX:
         return None
-    rule = next((rule for rule in rules if rule.fits(question)), None)
+    rule = next((rule for rule in rules if rule.allows_request(question)), None)
     if rule is None:
         return None
     origin = rule.allowed_origin(question.origin)
@@ -111,7 +111,7 @@ def answer_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[s
     return [*response_headers, VARY]
 
 
-def _fits(pattern: str, text: str) -> bool:
+def _matches(pattern: str, text: str) -> bool:
     head, star, tail = pattern.partition("*")
     if not star:
         return pattern == text
@@ -121,7 +121,7 @@ def _fits(pattern: str, text: str) -> bool:
 # -- Storage format -------------------------------------------------------------------------------
 
 
-def kept(rules: Sequence[Rule]) -> str:
+def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules)
     if len(text) > KEPT_BYTES_MAX:

@@ -116,7 +116,9 @@ async def put_bucket_cors(call: Call) -> Response:
     """Handle PutBucketCors, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
     rules = cors.of_document(await call.document("CORSConfiguration"))
-    await call.store.update_container(call.account, call.bucket, {cors.ATTRIBUTE: cors.kept(rules)})
+    await call.store.update_container(
+        call.account, call.bucket, {cors.ATTRIBUTE: cors.encode_rules(rules)}
+    )
     return Response(200)
 
 

@@ -13,9 +13,9 @@ from proxy.s3.authorization import Told, at_commit, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
 from proxy.s3.errors import S3Error, of_failure
-from proxy.s3.object import DeleteResult, delete_one, wants_bypass
+from proxy.s3.object import DeleteResult, delete_object_or_version, wants_bypass
 from proxy.s3.route import check_key
-from proxy.s3.versioning import shown, version_named
+from proxy.s3.versioning import format_version_id, parse_version_id
 from proxy.s3.xml import Node, document, element
 from proxy.snapshot import Snapshot
 from store.concurrent import each
@@ -44,7 +44,7 @@ class Outcome(NamedTuple):
 
 async def delete_objects(call: Call) -> Response:
     """Handle DeleteObjects. As in S3, the body needs Content-MD5 or a checksum."""
-    if b"content-md5" not in call.headers and checksum.wanted(call.headers) is None:
+    if b"content-md5" not in call.headers and checksum.requested_checksum(call.headers) is None:
         raise S3Error(
             "InvalidRequest",
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
@@ -99,10 +99,10 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
     batch: dict[int, VersionDelete] = {}
     for index, entry in enumerate(entries):
         try:
-            version_id = version_named(entry.version) if entry.version else None
+            version_id = parse_version_id(entry.version) if entry.version else None
             check = await _authorize(call, entry, version_id)
             if version_id is None:
-                gone = await delete_one(call, entry.key, None, check)
+                gone = await delete_object_or_version(call, entry.key, None, check)
                 outcomes[index] = Outcome(entry, None, gone)
             else:
                 batch[index] = VersionDelete(version_id, check, wants_bypass(call))
@@ -159,5 +159,5 @@ def _render(outcome: Outcome, *, quiet: bool) -> str:
         )
     if gone.is_marker and gone.version_id is not None:
         key += element("DeleteMarker", "true")
-        key += element("DeleteMarkerVersionId", shown(gone.version_id))
+        key += element("DeleteMarkerVersionId", format_version_id(gone.version_id))
     return "" if quiet else f"<Deleted>{key}</Deleted>"

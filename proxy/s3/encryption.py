@@ -55,7 +55,7 @@ _NOT_OURS = "Only source objects encrypted with SSE-S3 or SSE-KMS are supported.
 NOTHING = "NONE"
 
 
-def as_shown(store: Store) -> Store:
+def s3_view(store: Store) -> Store:
     """Return the view of a store that the S3 API uses, with opaque entity tags."""
     return store.with_opaque_tags() if isinstance(store, EncryptedStore) else store
 
@@ -191,7 +191,7 @@ def key_md5(key: bytes) -> str:
     return base64.b64encode(hashlib.md5(key, usedforsecurity=False).digest()).decode()
 
 
-def is_asked(call: Call) -> bool:
+def is_requested(call: Call) -> bool:
     """Return True if the request specifies an encryption method."""
     return isinstance(call.store, EncryptedStore) and call.store.asked.method is not None
 
@@ -248,7 +248,7 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
     call.store = store.for_part(upload, number)
 
 
-def shown(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
+def response_headers(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
     """Return an object's encryption response headers. `store` is the request's view."""
     sealed = seal_of(record.attributes)
     if sealed is None:
@@ -351,7 +351,7 @@ async def put_bucket_encryption(call: Call) -> Response:
     if not isinstance(call.store, EncryptedStore):
         raise not_implemented("encryption")
     rule = rule_of(await call.document("ServerSideEncryptionConfiguration"))
-    change = {bucket_default.ATTRIBUTE: bucket_default.kept(rule)}
+    change = {bucket_default.ATTRIBUTE: bucket_default.encode_default(rule)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
 

@@ -330,7 +330,7 @@ class Expiration:
 
         def check(record: ObjectRecord | None) -> None:
             if record is None or not any(
-                rule.fits(key, record) and self._has_come(rule, record.modified_us, now_us)
+                rule.applies_to(key, record) and self._has_come(rule, record.modified_us, now_us)
                 for rule in rules
             ):
                 raise PreconditionFailed("NotExpired", "no rule is about this object now")
@@ -365,7 +365,7 @@ class Expiration:
             names = (
                 rule.classes_of(record.size, record.modified_us, now_us, self._day_us)
                 for rule in rules
-                if rule.transitions and rule.fits(key, record)
+                if rule.transitions and rule.applies_to(key, record)
             )
             now = storage_class.class_of(record.attributes)
             return storage_class.onward(now, chain.from_iterable(names))

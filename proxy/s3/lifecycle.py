@@ -101,7 +101,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
             return False
         return self.smaller_than is None or size < self.smaller_than
 
-    def fits(self, key: str, record: ObjectRecord) -> bool:
+    def applies_to(self, key: str, record: ObjectRecord) -> bool:
         """Return True if the rule matches an object, including its tags."""
         if not self.covers(key, record.size):
             return False
@@ -154,7 +154,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
             return False
         followed_us = versions[number - 1].modified_us
         is_due = _after(followed_us, self.noncurrent_days, day_us) <= now_us
-        return is_due and self.fits(key, versions[number])
+        return is_due and self.applies_to(key, versions[number])
 
     def ends_marker(self, key: str, marker: ObjectRecord, now_us: int, day_us: int) -> bool:
         """Return True if the rule removes a delete marker with no remaining versions."""
@@ -204,7 +204,7 @@ def moved(
         due_classes = [
             rule.classes_of_version(versions, number, now_us, day_us)
             for rule in rules
-            if rule.noncurrent_transitions and rule.fits(key, version)
+            if rule.noncurrent_transitions and rule.applies_to(key, version)
         ]
         name = storage_class.onward(
             storage_class.class_of(version.attributes), set().union(*due_classes)
@@ -231,7 +231,7 @@ def expiration_of(
     ends = [
         (end_us, rule.id)
         for rule in rules_of(bucket)
-        if rule.enabled and rule.fits(key, record)
+        if rule.enabled and rule.applies_to(key, record)
         for end_us in [rule.end_us(record.modified_us)]
         if end_us is not None
     ]
@@ -278,7 +278,7 @@ def minimum_of_header(value: str | None) -> str | None:
 # -- Storage format -------------------------------------------------------------------------------
 
 
-def kept(rules: Sequence[Rule]) -> str:
+def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules).decode()
     if len(text) > KEPT_CHARS_MAX:

@@ -124,7 +124,7 @@ def render_retention(attributes: Mapping[str, str]) -> bytes:
     """Render a version's `<Retention>`, or raise NoSuchObjectLockConfiguration."""
     if object_lock.MODE not in attributes:
         raise S3Error("NoSuchObjectLockConfiguration")
-    until = element("RetainUntilDate", shown_time(attributes[object_lock.UNTIL]))
+    until = element("RetainUntilDate", format_retain_until(attributes[object_lock.UNTIL]))
     return document("Retention", element("Mode", attributes[object_lock.MODE]), until)
 
 
@@ -179,7 +179,7 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
     return result | object_lock.retention(mode, until_us)
 
 
-def told(attributes: Mapping[str, str], now_us: int) -> dict[str, tuple[str, ...]]:
+def condition_values(attributes: Mapping[str, str], now_us: int) -> dict[str, tuple[str, ...]]:
     """Return the policy condition values for a request's lock attributes."""
     values: dict[str, tuple[str, ...]] = {}
     if object_lock.HOLD in attributes:
@@ -188,12 +188,12 @@ def told(attributes: Mapping[str, str], now_us: int) -> dict[str, tuple[str, ...
         until = attributes[object_lock.UNTIL]
         days = -(-(int(until) - now_us) // object_lock.DAY_US)
         values["s3:object-lock-mode"] = (attributes[object_lock.MODE],)
-        values["s3:object-lock-retain-until-date"] = (shown_time(until),)
+        values["s3:object-lock-retain-until-date"] = (format_retain_until(until),)
         values["s3:object-lock-remaining-retention-days"] = (str(days),)
     return values
 
 
-def shown_time(until_us: str) -> str:
+def format_retain_until(until_us: str) -> str:
     """Format a retention end for documents and headers, to the millisecond."""
     seconds, rest_us = divmod(int(until_us), SECOND_US)
     return iso_time(seconds).replace(".000Z", f".{rest_us // 1000:03d}Z")

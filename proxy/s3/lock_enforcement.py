@@ -17,7 +17,7 @@ NEEDS_SUM = (
 )
 
 
-async def asked(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
+async def requested_lock(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
     """Return the lock attributes that a request sets on its new version.
 
     The store adds the bucket's default. With `needs_sum`, a request that sets a lock must include a
@@ -44,7 +44,7 @@ def _has_sum(call: Call) -> bool:
     """Return True if the request body is covered by a checksum or signature."""
     if call.verified.signed.payload_hash not in {UNSIGNED_PAYLOAD, chunked.UNSIGNED_TRAILER}:
         return True
-    return b"content-md5" in call.headers or checksum.wanted(call.headers) is not None
+    return b"content-md5" in call.headers or checksum.requested_checksum(call.headers) is not None
 
 
 async def headers_of(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
@@ -54,7 +54,7 @@ async def headers_of(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
     if rules.MODE in attributes and await may(call, "s3:GetObjectRetention", version_id):
         headers = [
             (lock.MODE_HEADER, attributes[rules.MODE]),
-            (lock.UNTIL_HEADER, lock.shown_time(attributes[rules.UNTIL])),
+            (lock.UNTIL_HEADER, lock.format_retain_until(attributes[rules.UNTIL])),
         ]
     if rules.HOLD in attributes and await may(call, "s3:GetObjectLegalHold", version_id):
         headers.append((lock.HOLD_HEADER, attributes[rules.HOLD]))

@@ -68,7 +68,7 @@ def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str
     Raises:
         S3Error: MetadataTooLarge, InvalidStorageClass, InvalidTag or InvalidRedirectLocation.
     """
-    result = storage_class.asked(headers)
+    result = storage_class.requested_class(headers)
     meta_bytes = 0
     for name, value in headers.items():
         if name.startswith(_META):

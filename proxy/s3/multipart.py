@@ -51,13 +51,15 @@ async def nothing() -> AsyncIterator[bytes]:
 async def create_upload(call: Call) -> Response:
     """Handle CreateMultipartUpload."""
     attributes = metadata.attributes(call.headers)
-    attributes |= access.of_new_object(call, call.headers) | await lock_enforcement.asked(call)
+    attributes |= access.of_new_object(call, call.headers) | await lock_enforcement.requested_lock(
+        call
+    )
     attributes |= upload.origin_attributes(call.identity.principal, call.headers)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
     kind = call.header(b"x-amz-checksum-type")
     response_headers = abortion_of(call.settings, call.key, call.env.wall_us())
     if algorithm_name is not None:
-        algorithm = checksum.named(algorithm_name)
+        algorithm = checksum.algorithm_by_name(algorithm_name)
         kind = checksum.multipart_type(algorithm, kind)
         attributes[upload.ALGORITHM] = algorithm.name
         attributes[upload.TYPE] = kind
@@ -74,7 +76,7 @@ async def create_upload(call: Call) -> Response:
     draft = Draft(metadata.content_type(call.headers), attributes)
     where = call.name_of(upload.upload_name(call.key, upload_id), UPLOADS)
     upload_object = await call.store.put_object(where, nothing(), lambda _: draft)
-    response_headers += encryption.shown(call.store, upload_object.record)
+    response_headers += encryption.response_headers(call.store, upload_object.record)
     return xml_response(
         document(
             "InitiateMultipartUploadResult",
@@ -133,14 +135,14 @@ async def upload_part(call: Call) -> Response:
         value = "" if actual is None else payload.checksum
         return Draft(upload.part_type(actual, value), {}, part_of=upload_object.where)
 
-    payload.keep_within(await call.room(payload.size, part=True))
+    payload.limit_size(await call.remaining_quota(payload.size, part=True))
     where = await _new_part(call, number)
     policy = storage_class.policy_of(upload_object.record.attributes, call.classes)
     part = await call.store.put_object(where, payload.stream(), finish, policy=policy)
     await _confirm_part(call, part)
     response_headers = [
         ("ETag", f'"{part.record.etag}"'),
-        *encryption.shown(call.store, upload_object.record),
+        *encryption.response_headers(call.store, upload_object.record),
     ]
     if actual is not None:
         response_headers.append((actual.header, payload.checksum))
@@ -208,14 +210,14 @@ async def upload_part_copy(call: Call) -> Response:
             element("ETag", f'"{part.record.etag}"'),
             "" if algorithm is None else element(algorithm.tag, value),
         ),
-        [*copied, *encryption.shown(call.store, upload_object.record)],
+        [*copied, *encryption.response_headers(call.store, upload_object.record)],
     )
 
 
 async def _store_copy(
     call: Call, source: Source, span: Span, of: StoredObject, *, number: int
 ) -> StoredObject:
-    await call.room(span.length, part=True)
+    await call.remaining_quota(span.length, part=True)
     where = await _new_part(call, number)
     algorithm, value = upload.algorithm_of(of.record.attributes), ""
     if algorithm is not None:

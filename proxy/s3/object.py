@@ -32,7 +32,7 @@ from proxy.s3.lifecycle import expiration_of
 from proxy.s3.payload import Payload, require_length
 from proxy.s3.range import Span, span_of
 from proxy.s3.source import Source, find, open_source, primed
-from proxy.s3.versioning import headers_of, new_version_headers, shown, version_of
+from proxy.s3.versioning import format_version_id, headers_of, new_version_headers, version_of
 from store import object_lock
 from store.contract import Check
 from store.record import BodyDigest, Draft, ObjectRecord, PartMark
@@ -75,7 +75,7 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     headers += headers_of(call, source.found.record)
     if "versionId" not in query:
         headers += expiration_of(call.settings, call.key, record)
-    headers += encryption.shown(call.store, record)
+    headers += encryption.response_headers(call.store, record)
     if object_lock.BUCKET in call.settings:
         headers += await lock_enforcement.headers_of(call, source.found.record)
     if query:
@@ -209,7 +209,7 @@ async def put_object(call: Call) -> Response:
     headers = call.headers
     require_length(call.body, headers)
     attributes = metadata.attributes(headers) | access.of_new_object(call, headers)
-    attributes |= await lock_enforcement.asked(call, needs_sum=True)
+    attributes |= await lock_enforcement.requested_lock(call, needs_sum=True)
     payload = Payload(call.body, headers, call.verified)
     condition = write_condition(headers)
     kind = metadata.content_type(headers)
@@ -220,7 +220,7 @@ async def put_object(call: Call) -> Response:
             attributes.update(checksum.attributes_of(payload.algorithm, payload.checksum))
         return Draft(kind, attributes)
 
-    payload.keep_within(await call.room(payload.size))
+    payload.limit_size(await call.remaining_quota(payload.size))
     written = await call.store.put_object(
         call.where,
         payload.stream(),
@@ -231,7 +231,7 @@ async def put_object(call: Call) -> Response:
     response_headers = [
         ("ETag", f'"{written.record.etag}"'),
         *new_version_headers(written.record),
-        *encryption.shown(call.store, written.record),
+        *encryption.response_headers(call.store, written.record),
         *expiration_of(call.settings, call.key, written.record),
     ]
     if payload.algorithm is not None:
@@ -248,10 +248,10 @@ async def delete_object(call: Call) -> Response:
     version_id = version_of(call.query)
     bypass = version_id is not None and await may_bypass(call, version_id)
     check = at_commit(call.answers, None if condition is None else condition.check)
-    outcome = await delete_one(call, call.key, version_id, check, bypass=bypass)
+    outcome = await delete_object_or_version(call, call.key, version_id, check, bypass=bypass)
     headers: list[tuple[str, str]] = []
     if outcome.version_id is not None:
-        headers.append(("x-amz-version-id", shown(outcome.version_id)))
+        headers.append(("x-amz-version-id", format_version_id(outcome.version_id)))
     if outcome.is_marker:
         headers.append(("x-amz-delete-marker", "true"))
     return Response(204, headers)
@@ -267,7 +267,7 @@ class DeleteResult(NamedTuple):
     is_marker: bool = False
 
 
-async def delete_one(
+async def delete_object_or_version(
     call: Call, key: str, version_id: bytes | None, check: Check | None, *, bypass: bool = False
 ) -> DeleteResult:
     """Delete an object or one version of it, treating a missing one as success.

@@ -61,7 +61,7 @@ async def put_object_retention(call: Call) -> Response:
         call,
         "PutObjectRetention",
         read(),
-        lambda lock_attributes: lock.told(lock_attributes, now_us),
+        lambda lock_attributes: lock.condition_values(lock_attributes, now_us),
     )
     bypass = await may_bypass(call, version_of(call.query))
     return await _change(call, (rules.MODE, rules.UNTIL), retention, bypass=bypass)
@@ -81,7 +81,10 @@ async def put_object_legal_hold(call: Call) -> Response:
         return {rules.HOLD: lock.of_hold(await call.document("LegalHold"))}
 
     legal_hold = await authorize_with_body(
-        call, "PutObjectLegalHold", read(), lambda lock_attributes: lock.told(lock_attributes, 0)
+        call,
+        "PutObjectLegalHold",
+        read(),
+        lambda lock_attributes: lock.condition_values(lock_attributes, 0),
     )
     return await _change(call, (rules.HOLD,), legal_hold)
 

@@ -57,7 +57,7 @@ class Payload:
         self._size_max = size_max
         self._decoder: chunked.Decoder | None = None
         self._sha256: str | None = None
-        self._announced = checksum.wanted(headers) if announced else None
+        self._announced = checksum.requested_checksum(headers) if announced else None
         self.algorithm = algorithm if self._announced is None else self._announced.algorithm
         self._value = ""
         self._hasher: Hasher | None = None
@@ -99,7 +99,7 @@ class Payload:
             )
         self._decoder = chunked.Decoder(mode, self.size, chain=chain, announced=announced)
 
-    def keep_within(self, left: int | None) -> None:
+    def limit_size(self, left: int | None) -> None:
         """Limit the stream to the remaining quota, for bodies of unknown length."""
         if left is not None:
             self._size_max = min(self._size_max, left)

@@ -89,7 +89,7 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     draft = _draft(form)
     call = await upload.call_of(identity, key)
     headers = {name.encode("utf-8", "replace"): value.encode() for name, value in fields.items()}
-    _tell(call, headers, draft)
+    _set_condition_values(call, headers, draft)
     await require_addressed(call, "s3:PutObject")
     if "tagging" in fields:
         await require_addressed(call, "s3:PutObjectTagging")
@@ -102,7 +102,7 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     return _answer(call, fields, key, written)
 
 
-def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
+def _set_condition_values(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
     """Expose the form fields to policy conditions as if they were PUT headers."""
     of_s3 = {name: headers[name] for name in _AS_HEADERS if name in headers}
     if b"acl" in headers:
@@ -167,11 +167,13 @@ def _draft(form: Form) -> Draft:
     """Return the object draft for a form, raising the same errors as a PUT would."""
     fields = form.fields
     for name, value in fields.items():
-        if _kept(name):
+        if _is_header_field(name):
             check_header_value(name, value)
         if name.encode("utf-8", "replace") in metadata.UNSUPPORTED_HEADERS | lock.HEADERS:
             raise not_implemented(name)
-    headers = {name.encode(): value.encode() for name, value in fields.items() if _kept(name)}
+    headers = {
+        name.encode(): value.encode() for name, value in fields.items() if _is_header_field(name)
+    }
     attributes = metadata.attributes(headers, tags=False)
     if "tagging" in fields:
         encoded_tags = tagging.of_document(
@@ -182,7 +184,7 @@ def _draft(form: Form) -> Draft:
     return Draft(metadata.content_type(headers), attributes)
 
 
-def _kept(name: str) -> bool:
+def _is_header_field(name: str) -> bool:
     """Return True if a form field corresponds to a PUT header."""
     return (
         name in _HEADERS
@@ -210,7 +212,11 @@ async def _store(
             draft.attributes.update(checksum.attributes_of(*announced))
         return draft
 
-    sizes = (PUT_BYTES_MAX, await call.room(None), None if length is None else length.high)
+    sizes = (
+        PUT_BYTES_MAX,
+        await call.remaining_quota(None),
+        None if length is None else length.high,
+    )
     size_max = min(size for size in sizes if size is not None)
     stream = _file(call.body, form, first, size_max=size_max, hasher=hasher)
     lies_in = storage_class.policy_of(draft.attributes, call.classes)
@@ -274,7 +280,7 @@ def _answer(call: Call, fields: Mapping[str, str], key: str, written: StoredObje
         query_string = urlencode({"bucket": call.bucket, "key": key, "etag": etag})
         return Response(303, [("ETag", etag), ("Location", redirect + mark + query_string)])
     headers = [("ETag", etag), ("Location", location), *headers_of(call, written.record)]
-    headers += encryption.shown(call.store, written.record)
+    headers += encryption.response_headers(call.store, written.record)
     stored_checksum = checksum.stored(written.record.attributes)
     if stored_checksum is not None:
         algorithm, value, kind = stored_checksum

@@ -116,7 +116,11 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
     if fields["x-amz-algorithm"] != sigv4.ALGORITHM:
         raise S3Error("InvalidArgument", "X-Amz-Algorithm only supports AWS4-HMAC-SHA256.")
     parts = fields["x-amz-credential"].rsplit("/", 4)
-    if len(parts) != 5 or parts[3:] != ["s3", "aws4_request"] or not sigv4.fits(parts[2], region):
+    if (
+        len(parts) != 5
+        or parts[3:] != ["s3", "aws4_request"]
+        or not sigv4.region_matches(parts[2], region)
+    ):
         raise S3Error(
             "InvalidArgument",
             f"The Credential is mal-formed; expecting <key>/YYYYMMDD/{region}/s3/aws4_request.",

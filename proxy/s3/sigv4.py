@@ -462,7 +462,7 @@ def _matches(key: bytes, to_sign: bytes, signed: Signed) -> bool:
     return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
 
 
-def fits(signed_region: str, region: str) -> bool:
+def region_matches(signed_region: str, region: str) -> bool:
     """Return True if a signature's region is acceptable for this region.
 
     Clients for region-less stores send an empty region or "auto".
@@ -473,7 +473,7 @@ def fits(signed_region: str, region: str) -> bool:
 def _check_scope(signed: Signed, region: str) -> None:
     scope = signed.scope
     malformed = _bad_credential if signed.presigned else _malformed
-    if not fits(scope.region, region):
+    if not region_matches(scope.region, region):
         raise malformed(
             f"the region '{scope.region}' is wrong; expecting '{region}'", ("Region", region)
         )

@@ -67,7 +67,7 @@ def invalid(name: str) -> S3Error:
     return S3Error("InvalidStorageClass", fields=(("StorageClassRequested", name),))
 
 
-def asked(headers: Mapping[bytes, bytes]) -> dict[str, str]:
+def requested_class(headers: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return a new object's storage class attribute, which STANDARD omits.
 
     Raise InvalidStorageClass for an unsupported class.

@@ -20,7 +20,7 @@ _STATES = {"Enabled": ENABLED, "Suspended": SUSPENDED}
 _SHOWN = {state: text for text, state in _STATES.items()}
 
 
-def version_named(text: str) -> bytes:
+def parse_version_id(text: str) -> bytes:
     """Parse a client's version ID, or raise InvalidArgument."""
     if text == "null":
         return NULL
@@ -38,10 +38,10 @@ def version_of(query: Mapping[str, str]) -> bytes | None:
     Raise InvalidArgument if it is malformed.
     """
     text = query.get("versionId")
-    return None if text is None else version_named(text)
+    return None if text is None else parse_version_id(text)
 
 
-def shown(version_id: bytes) -> str:
+def format_version_id(version_id: bytes) -> str:
     """Format a version ID for clients."""
     return version_id.hex() if version_id else "null"
 
@@ -52,17 +52,20 @@ def headers_of(
     """Return the version ID header, if versioning is or was enabled."""
     if record.versions is None and ATTRIBUTE not in call.settings:
         return []
-    return [(name, shown(record.version_id))]
+    return [(name, format_version_id(record.version_id))]
 
 
 def new_version_headers(record: ObjectRecord) -> list[tuple[str, str]]:
     """Return an upload response's version header, which S3 omits for the null version."""
-    return [("x-amz-version-id", shown(record.version_id))] if record.version_id else []
+    return [("x-amz-version-id", format_version_id(record.version_id))] if record.version_id else []
 
 
 def marker_headers(marker: ObjectRecord) -> Headers:
     """Return the headers that report a delete marker."""
-    return [("x-amz-delete-marker", "true"), ("x-amz-version-id", shown(marker.version_id))]
+    return [
+        ("x-amz-delete-marker", "true"),
+        ("x-amz-version-id", format_version_id(marker.version_id)),
+    ]
 
 
 async def get_bucket_versioning(call: Call) -> Response:
@@ -122,7 +125,7 @@ async def list_object_versions(call: Call) -> Response:
     )
     page = VersionPage([], truncated=False)
     if limit:
-        after = version_named(version_marker) if version_marker else None
+        after = parse_version_id(version_marker) if version_marker else None
         page = await call.store.list_versions(call.account, call.bucket, list_query, after=after)
     following = ""
     if page.truncated and page.rows:
@@ -130,7 +133,7 @@ async def list_object_versions(call: Call) -> Response:
         following = form.element("NextKeyMarker", last.name)
         if last.summary is not None:
             marker = version_order.paging_marker(last.summary, is_latest=last.is_latest)
-            following += element("NextVersionIdMarker", shown(marker))
+            following += element("NextVersionIdMarker", format_version_id(marker))
     return xml_response(
         document(
             "ListVersionsResult",
@@ -157,7 +160,7 @@ def _version(call: Call, row: VersionRow, summary: VersionSummary, form: Form) -
     name = call.identity.user if call.identity.account == call.account else ""
     fields = (
         form.element("Key", row.name)
-        + element("VersionId", shown(summary.version_id))
+        + element("VersionId", format_version_id(summary.version_id))
         + element("IsLatest", "true" if row.is_latest else "false")
         + element("LastModified", xml_date(summary.modified_us))
         + f"<Owner>{element('ID', canonical_id(call.account))}{element('DisplayName', name)}</Owner>"

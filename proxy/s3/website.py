@@ -123,7 +123,7 @@ def _facts(error: S3Error, ids: Sequence[tuple[str, str]]) -> str:
 # -- Storage format -------------------------------------------------------------------------------
 
 
-def kept(website: Website) -> str:
+def encode_website(website: Website) -> str:
     """Encode a configuration as a bucket attribute. Raise InvalidRequest if too long."""
     text = msgspec.json.encode(website)
     if len(text) > KEPT_BYTES_MAX:

@@ -230,7 +230,7 @@ async def put_bucket_website(call: Call) -> Response:
     """Handle PutBucketWebsite."""
     await call.store.get_container(call.account, call.bucket)
     configured = website.of_document(await call.document("WebsiteConfiguration"))
-    change = {website.ATTRIBUTE: website.kept(configured)}
+    change = {website.ATTRIBUTE: website.encode_website(configured)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
 

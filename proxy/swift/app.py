@@ -173,7 +173,7 @@ class SwiftFront:
         if handler is None:
             await authorise(call)
             raise SwiftError(405, headers=[("Allow", ", ".join([*table, "OPTIONS"]))])
-        if static_web.is_asked(call):
+        if static_web.is_web_request(call):
             return await static_web.serve(call, partial(_plain, handler))
         return await _plain(handler, call)
 

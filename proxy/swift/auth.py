@@ -39,7 +39,7 @@ from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import HTML, SwiftError, status_page
 from proxy.swift.names import quoted, split_pair
 from proxy.swift.query import SLASH, prefix_of
-from proxy.swift.versioning import LISTING, shown, version_of
+from proxy.swift.versioning import LISTING, format_version_id, version_of
 from store.contract import Check
 from store.record import ObjectName
 
@@ -372,7 +372,9 @@ async def _require(
 
     # A generic member, which represents callers with access delegated by the account.
     member = Identity("", account, operator=is_write)
-    result = await authorize_as(member if call.scope is not None else _known(call, account))
+    result = await authorize_as(
+        member if call.scope is not None else _effective_identity(call, account)
+    )
     if result.allowed:
         return [result]
     if may and not result.verdict.final:
@@ -382,7 +384,7 @@ async def _require(
     raise denied(call)
 
 
-def _known(call: Call, account: str) -> Identity:
+def _effective_identity(call: Call, account: str) -> Identity:
     """Return the caller's identity, with admin rights only for project accounts."""
     identity = call.identity or NOBODY
     return identity if account.startswith(ACCOUNT_PREFIX) else identity._replace(admin=False)
@@ -403,12 +405,12 @@ def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence
         user_agent=call.header(b"user-agent"),
     )
     if not call.name:
-        values |= _listing_told(call.params)
+        values |= _listing_conditions(call.params)
     # A large object's manifest, not the request, determines the listing parameters.
     elif not where.name:
         values |= LISTING_UNKNOWN
     if version_id is not None:
-        values["s3:versionid"] = (shown(version_id),)
+        values["s3:versionid"] = (format_version_id(version_id),)
     if action == "s3:PutObject":
         values |= write_context(_write_conditions(call, where, "PUT"), creates_object=True)
     elif action.startswith("s3:DeleteObject"):
@@ -430,7 +432,7 @@ def _write_conditions(call: Call, where: ObjectName, method: str) -> Mapping[byt
     return call.headers if guarded else {}
 
 
-def _listing_told(params: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+def _listing_conditions(params: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
     """Return the condition values for a listing. `path` overrides prefix and delimiter."""
     names = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
     values: dict[str, tuple[str, ...]] = {

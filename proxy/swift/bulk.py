@@ -92,10 +92,10 @@ async def delete_names(call: Call, names: Sequence[str], tally: BulkResult) -> N
         if tally.full:
             return
         group = names[start : start + CONCURRENCY]
-        await asyncio.gather(*(_delete_one(call, name, tally) for name in group))
+        await asyncio.gather(*(_delete_path(call, name, tally) for name in group))
 
 
-async def _delete_one(call: Call, path: str, tally: BulkResult) -> None:
+async def _delete_path(call: Call, path: str, tally: BulkResult) -> None:
     try:
         container, _, name = path.lstrip("/").partition("/")
         if not is_name(path) or not container:

@@ -77,7 +77,7 @@ async def _versions(call: Call, query: ListQuery) -> bytes:
     if text:
         if not query.marker:
             raise SwiftError(400, "version_marker param requires marker")
-        after = versioning.version_named(text, "invalid version_marker param")
+        after = versioning.parse_version_id(text, "invalid version_marker param")
     if not query.limit:
         return b"[]"
     page = await call.store.list_versions(call.account, call.container, query, after=after)

@@ -73,7 +73,7 @@ async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> R
     """Copy the source object, retrying with its replacement if it changes meanwhile."""
     for _ in range(TRIES_MAX):
         try:
-            return await _copy_found(call, where, source_object)
+            return await _copy_once(call, where, source_object)
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
@@ -81,7 +81,7 @@ async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> R
     raise SwiftError(409, "The source keeps changing while it is copied.")
 
 
-async def _copy_found(call: Call, where: ObjectName, source_object: StoredObject) -> Response:
+async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject) -> Response:
     check_object(call.name)
     if LINK in source_object.record.attributes and call.params.get("symlink") != "get":
         source_object = await symlink.resolve(call, source_object)

@@ -108,7 +108,7 @@ class Unpacker:
             raise SwiftError(413)
         where = ObjectName(call.account, container, name)
         await authorise_in(call, Snapshot(call.store, where), "PUT")
-        await self._make_container(container)
+        await self._ensure_container(container)
         await check_quota(call, call.account, container, entry.size)
         plan = self._draft(entry, name)
 
@@ -135,7 +135,7 @@ class Unpacker:
         metadata.check_totals((k[5:], v) for k, v in attributes.items() if k.startswith("meta:"))
         return Draft(content_type, attributes, self._plan.expires_s)
 
-    async def _make_container(self, container: str) -> None:
+    async def _ensure_container(self, container: str) -> None:
         """Create a container for the archive if it is missing, checking each only once."""
         call, seen_containers = self._call, self._made
         if container in seen_containers:

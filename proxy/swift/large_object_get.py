@@ -46,7 +46,7 @@ async def get(call: Call, stored_object: StoredObject, headers: Headers) -> Resp
     large = await open_large(call.store, stored_object, permit=reader(call))
     assert large is not None
     headers[0] = ("Etag", f'"{large.digest}"')
-    return await _whole(call, large, headers, (large.digest,), one_range=True)
+    return await _deliver_content(call, large, headers, (large.digest,), one_range=True)
 
 
 def stored_source(call: Call, stored_object: StoredObject, content_type: str) -> Source:
@@ -58,7 +58,7 @@ def stored_source(call: Call, stored_object: StoredObject, content_type: str) ->
     )
 
 
-async def _whole(
+async def _deliver_content(
     call: Call,
     large: LargeObject,
     headers: Headers,
@@ -103,7 +103,7 @@ async def _static(call: Call, stored_object: StoredObject, headers: Headers) -> 
     number = part_number(call)
     if number is not None:
         return await _span(call, large, headers, number)
-    return await _whole(call, large, headers, (large.digest,))
+    return await _deliver_content(call, large, headers, (large.digest,))
 
 
 def _document(
@@ -201,4 +201,4 @@ async def _multipart(call: Call, stored_object: StoredObject, headers: Headers) 
     number = part_number(call)
     if number is not None:
         return await _span(call, large, headers, number)
-    return await _whole(call, large, headers, (record.etag,))
+    return await _deliver_content(call, large, headers, (record.etag,))

@@ -149,7 +149,7 @@ def header_name(kind: str, key: str) -> str:
 
 
 @functools.lru_cache(maxsize=64)
-def _kept_name(key: str) -> str:
+def _stored_header_name(key: str) -> str:
     return key[7:].title()
 
 
@@ -160,7 +160,7 @@ def object_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
         if key.startswith("meta:"):
             headers.append((header_name("object", key), value))
         elif key.startswith("header:"):
-            headers.append((_kept_name(key), value))
+            headers.append((_stored_header_name(key), value))
     return headers
 
 

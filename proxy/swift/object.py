@@ -207,7 +207,7 @@ async def post(call: Call) -> Response:
         is_rejected_below = LOCKING in call.settings and draft.DLO in attributes
         if is_version and changes_content and not is_rejected_below:
             raise SwiftError(409, MANIFEST_IS_FIXED)
-        preserved = {key: value for key, value in record.attributes.items() if keeps(key)}
+        preserved = {key: value for key, value in record.attributes.items() if survives_post(key)}
         return Draft(
             content_type or record.content_type,
             {**attributes, **preserved},
@@ -223,7 +223,7 @@ async def post(call: Call) -> Response:
     return Response(202, [HTML], b"<html><h1>Accepted</h1></html>")
 
 
-def keeps(key: str) -> bool:
+def survives_post(key: str) -> bool:
     """Return True for an attribute that a POST must preserve.
 
     These are the static manifest, object lock and S3 attributes. A POST therefore never changes the

@@ -24,7 +24,7 @@ async def check_quota(call: Call, account: str, container: str, size: int | None
         NotFound: The container is missing.
     """
     try:
-        return await call.site.quotas.room(account, container, size, now_us=call.now_us)
+        return await call.site.quotas.remaining_bytes(account, container, size, now_us=call.now_us)
     except QuotaExceeded as error:
         raise SwiftError(413, error.message, html=True) from None
 

@@ -76,7 +76,7 @@ async def store(
     if is_true(call.params.get("heartbeat")):
         work = _reported(call, items, plan, expected)
         return await reported(call.header(b"accept"), 202, "upload", work, at_once=True)
-    segments, problems = await look_up(call, items)
+    segments, problems = await resolve_segments(call, items)
     if problems:
         return Response(400, [("Content-Type", kind)], render(kind, "upload", {}, problems))
     written, slo_etag = await _commit(call, segments, plan, expected)
@@ -88,7 +88,7 @@ async def store(
 async def _reported(
     call: Call, items: Sequence[manifest.ManifestItem], plan: Draft, expected: str
 ) -> Report:
-    segments, problems = await look_up(call, items)
+    segments, problems = await resolve_segments(call, items)
     if problems:
         fields = {"Response Status": status_line(400), "Response Body": explanation(400)}
         return fields, problems
@@ -132,7 +132,7 @@ async def _once(body: bytes) -> AsyncIterator[bytes]:
 # -- Segment validation ---------------------------------------------------------------------------
 
 
-async def look_up(
+async def resolve_segments(
     call: Call, items: Sequence[manifest.ManifestItem]
 ) -> tuple[list[Segment], list[tuple[str, str]]]:
     """Return the stored form of every segment, and a list of (path, problem) pairs."""

@@ -34,7 +34,7 @@ WITH_PAGES = frozenset({401, 404})
 Plain = Callable[[Call], Awaitable[Response]]
 
 
-def is_asked(call: Call) -> bool:
+def is_web_request(call: Call) -> bool:
     """Return True for a container or object read that is anonymous or in web mode."""
     if call.method not in READS or not call.container:
         return False
@@ -98,7 +98,7 @@ async def _web_of(call: Call) -> Web:
     return web_listing.web_of(record.attributes)
 
 
-def _asked(call: Call, target: Target, params: Mapping[str, str]) -> Call:
+def _subrequest(call: Call, target: Target, params: Mapping[str, str]) -> Call:
     """Return a `Call` for a resource that a page needs, with the same caller."""
     subrequest = Call(call.site, call.request, target, params)
     subrequest.identity, subrequest.owner = call.identity, call.owner
@@ -113,7 +113,7 @@ async def _page(call: Call, name: str, *, whole: bool = False) -> Response | Non
     """
     if call.signed_prefix is not None and not name.startswith(call.signed_prefix.prefix):
         return None
-    subrequest = _asked(call, Target(call.account, call.container, name), EMPTY)
+    subrequest = _subrequest(call, Target(call.account, call.container, name), EMPTY)
     if whole:
         subrequest.headers = {}
     await authorise_in(subrequest, subrequest.snapshot(), "GET")
@@ -130,7 +130,7 @@ async def _listing(call: Call, web: Web, prefix: str) -> Response:
         if not web.listings:
             raise SwiftError(404)
         listing_target = Target(call.account, call.container, "")
-        subrequest = _asked(call, listing_target, {"prefix": prefix, "delimiter": "/"})
+        subrequest = _subrequest(call, listing_target, {"prefix": prefix, "delimiter": "/"})
         await authorise_in(subrequest, subrequest.snapshot(), "GET")
         limit = limits.LISTING_LIMIT_MAX if is_named else 1
         query = ListQuery(prefix=prefix, delimiter="/", limit=limit)

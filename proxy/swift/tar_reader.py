@@ -18,7 +18,7 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
-from core.cooperative_yield import give_way
+from core.cooperative_yield import yield_to_others
 from core.errors import Refused
 
 BLOCK = 512
@@ -123,7 +123,7 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
                     if not data:
                         break
                     inflater = maker()
-                await give_way()  # A few input bytes can expand to gigabytes.
+                await yield_to_others()  # A few input bytes can expand to gigabytes.
                 yield inflater.pull(data)
                 data = b""
                 if inflater.hungry and not inflater.eof:

@@ -163,7 +163,7 @@ def disposition(kind: str, filename: str) -> str:
     return f"{kind}; filename=\"{plain}\"; filename*=UTF-8''{quote(filename, safe=' /')}"
 
 
-def shown(
+def filter_response_headers(
     headers: list[tuple[str, str]], ticket: Ticket, name: str, expires: str
 ) -> list[tuple[str, str]]:
     """Return the response headers for a successful GET or HEAD.

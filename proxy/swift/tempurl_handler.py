@@ -77,7 +77,9 @@ async def serve(call: Call, handler: Handler | None) -> Response:
         ticket = ticket._replace(inline=True)  # A listing or an index page is not a download.
     if call.method in {"GET", "HEAD"} and response.status < 300:
         expires = http_date(ticket.expires_s * 1_000_000)
-        response.headers = tempurl.shown(response.headers, ticket, call.name, expires)
+        response.headers = tempurl.filter_response_headers(
+            response.headers, ticket, call.name, expires
+        )
     return response
 
 

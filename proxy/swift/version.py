@@ -19,7 +19,7 @@ from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
-from proxy.swift.versioning import shown, version_of
+from proxy.swift.versioning import format_version_id, version_of
 from store.contract import Check
 from store.record import ObjectName, ObjectRecord, StoredObject
 from store.versions import ATTRIBUTE, NULL
@@ -94,11 +94,11 @@ async def delete(call: Call, check: Check | None) -> Response:
     except NotFound:
         raise SwiftError(404) from None
     try:
-        current = shown((await call.store.get_object(where)).record.version_id)
+        current = format_version_id((await call.store.get_object(where)).record.version_id)
     except NotFound:
         current = versioning.SHOWN_NULL
     version_headers = [
-        ("X-Object-Version-Id", shown(version_id)),
+        ("X-Object-Version-Id", format_version_id(version_id)),
         ("X-Object-Current-Version-Id", current),
     ]
     return Response(204, [HTML, *version_headers])

@@ -30,7 +30,7 @@ LOCATIONS = {b"x-versions-location": STACK, b"x-history-location": HISTORY}
 REMOVALS = (b"x-remove-versions-location", b"x-remove-history-location")
 
 
-def version_named(text: str, message: str = "Invalid version parameter") -> bytes:
+def parse_version_id(text: str, message: str = "Invalid version parameter") -> bytes:
     """Parse a client-supplied version ID, or raise SwiftError 400."""
     if text == SHOWN_NULL:
         return NULL
@@ -49,10 +49,10 @@ def version_of(params: Mapping[str, str]) -> bytes | None:
         SwiftError: 400 if the ID is malformed.
     """
     text = params.get(PARAMETER)
-    return version_named(text) if text else None
+    return parse_version_id(text) if text else None
 
 
-def shown(version_id: bytes) -> str:
+def format_version_id(version_id: bytes) -> str:
     """Format a version ID for clients."""
     return version_id.hex() if version_id else SHOWN_NULL
 
@@ -66,7 +66,7 @@ def headers_of(
     """
     if record.versions is None and (container is None or ATTRIBUTE not in container):
         return []
-    return [("X-Object-Version-Id", shown(record.version_id))]
+    return [("X-Object-Version-Id", format_version_id(record.version_id))]
 
 
 def container_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
@@ -153,7 +153,10 @@ def render(rows: Sequence[VersionRow]) -> bytes:
     for row, entry in zip(rows, entries, strict=True):
         fields = msgspec.to_builtins(entry)
         if row.summary is not None:
-            fields |= {"version_id": shown(row.summary.version_id), "is_latest": row.is_latest}
+            fields |= {
+                "version_id": format_version_id(row.summary.version_id),
+                "is_latest": row.is_latest,
+            }
         documents.append(fields)
     return msgspec.json.encode(documents)
 

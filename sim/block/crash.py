@@ -148,7 +148,7 @@ async def judge(volumes: StoreVolumes, trial: Trial) -> list[str]:
         wrong += await _judge_volume(volumes, name, allowed, long=trial.long)
     for key, allowed in trial.expected.snapshots.items():
         content = await _attempt(_read_snapshot(volumes, *key))
-        wrong += _said(f"snapshot {key}", allowed, content)
+        wrong += _violations(f"snapshot {key}", allowed, content)
     return wrong
 
 
@@ -156,7 +156,7 @@ async def _judge_volume(
     volumes: StoreVolumes, name: str, allowed: Allowed, *, long: bool
 ) -> list[str]:
     content = await _attempt(_read_volume(volumes, name))
-    wrong = _said(f"volume {name}", allowed, content)
+    wrong = _violations(f"volume {name}", allowed, content)
     if wrong or content is None or isinstance(content, str):
         return wrong
     after = await _attempt(_go_on(volumes, name, long=long))
@@ -166,7 +166,7 @@ async def _judge_volume(
     return [] if np.array_equal(content, after) else [f"volume {name} changed when life went on"]
 
 
-def _said(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
+def _violations(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
     wrong = content if isinstance(content, str) else allowed.verdict(content)
     return [f"{subject} {wrong}"] if wrong else []
 

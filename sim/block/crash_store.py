@@ -200,7 +200,7 @@ class CrashObjects:
             return
         self.point()
 
-    def _room(self, volume: str) -> dict[str, Stored]:
+    def _volume_objects(self, volume: str) -> dict[str, Stored]:
         room = self.world.get(volume)
         if room is None:
             raise NotFound("NoSuchContainer", f"there is no volume {volume}")
@@ -248,7 +248,7 @@ class CrashObjects:
 
     async def find(self, volume: str, name: str) -> Piece:
         await self._wait()
-        stored = self._room(volume).get(name)
+        stored = self._volume_objects(volume).get(name)
         if stored is None:
             raise NotFound("NoSuchObject", f"there is no {name}")
         body = stored.body
@@ -257,7 +257,7 @@ class CrashObjects:
 
     async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
         await self._wait()
-        stored = self._room(piece.volume).get(piece.name)
+        stored = self._volume_objects(piece.volume).get(piece.name)
         if stored is None:
             raise NotFound("NoSuchObject", f"there is no {piece.name}")
         return memoryview(stored.body)[start : start + length]
@@ -288,5 +288,5 @@ class CrashObjects:
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
         await self._wait()
-        room = sorted(name for name in self._room(volume) if name.startswith(prefix))
+        room = sorted(name for name in self._volume_objects(volume) if name.startswith(prefix))
         return [name for name in room if name > after][:limit]

@@ -195,9 +195,9 @@ class Workload:
     async def _drop(self, name: str) -> None:
         keys = self._of(name)
         if keys:
-            await self._drop_one(self._chance.choice(keys))
+            await self._drop_snapshot(self._chance.choice(keys))
 
-    async def _drop_one(self, key: tuple[str, str]) -> None:
+    async def _drop_snapshot(self, key: tuple[str, str]) -> None:
         self._snapshots[key] = self._snapshots[key]._replace(exists=MAY)
         await self._again(lambda: self._volumes().drop_snapshot(*key))
         self._snapshots[key] = self._snapshots[key]._replace(exists=NOT)
@@ -238,7 +238,7 @@ class Workload:
             await cutting
         except UnknownOutcome:
             for key in keys:
-                await self._drop_one(key)
+                await self._drop_snapshot(key)
             return
         contents = [await self._settle(key, model) for key, model in zip(keys, models, strict=True)]
         self._judge_cut(pair, contents, self.flush_log[began:])
@@ -349,7 +349,7 @@ class Workload:
         if len(self._disks) < 3:
             return
         for key in self._of(name):
-            await self._drop_one(key)
+            await self._drop_snapshot(key)
         disk = self._disks.pop(name)
         self._models[name].exists = MAY
         try:

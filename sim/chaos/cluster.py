@@ -142,11 +142,11 @@ class LiveCluster:
         first = self.nodes[0].installation
         now_us = RealEnv().wall_us()
         installation = node.installation
-        ticket = primary.make_token(first, now_us)
+        ticket = primary.create_token(first, now_us)
         application = wire.JoinRequest(
             join_token.decode_token(ticket)[1],
             Member(node.name, f"tls:{node.cluster_listen}", node.zone, 1),
-            certificate_authority.make_key(installation.identity),
+            certificate_authority.ensure_node_key(installation.identity),
             tuple(str(installation.devices / f"d{n}") for n in range(self.device_count)),
             1,
             False,

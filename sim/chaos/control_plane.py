@@ -58,7 +58,7 @@ class EventLog:
         self._say(f"{time.strftime('%H:%M:%S')} {line}")
 
 
-class LivePlace:
+class LiveCloudUnderTest:
     """Running cloud as seen by the test users. `doors` lists its API endpoints."""
 
     def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
@@ -66,7 +66,7 @@ class LivePlace:
         self.world = world
         self._env = RealEnv()
 
-    def door(self, rng: random.Random) -> str:
+    def pick_endpoint(self, rng: random.Random) -> str:
         return rng.choice(self._doors)
 
     def token(self, project: str) -> str:
@@ -108,7 +108,7 @@ class LiveJudge:
         self._database, self._ledger = database, ledger
         self._gone: set[str] = set()
 
-    def told_gone(self, name: str) -> None:
+    def record_deleted(self, name: str) -> None:
         self._gone.add(name)
 
     async def glance(self) -> list[str]:
@@ -150,7 +150,7 @@ class LiveJudge:
 class LiveStage:
     """Workload driver for one running cloud, from initial setup to final cleanup."""
 
-    def __init__(self, cloud: LivePlace, database: Database, seed: int) -> None:
+    def __init__(self, cloud: LiveCloudUnderTest, database: Database, seed: int) -> None:
         self.place, self.ledger = cloud, Ledger()
         self.judge = LiveJudge(database, self.ledger)
         self._random = random.Random(seed)

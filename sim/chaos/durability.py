@@ -93,7 +93,7 @@ class Check:
         """
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
-        await make_buckets(endpoints[0], coded=self._coded_policy())
+        await create_buckets(endpoints[0], coded=self._coded_policy())
         options = self.wanted
         self._load = Load(
             endpoints,
@@ -143,7 +143,7 @@ class Check:
             await asyncio.sleep(AFTER_S)
             load.trouble_ends()
             tally = load.new_tally()
-            result.whole_after_s = await self._wait_whole(load, healed)
+            result.whole_after_s = await self._wait_replicated(load, healed)
         except RingstackError as error:
             result.failures.append(error.message)
             tally = load.new_tally()
@@ -177,7 +177,7 @@ class Check:
             tasks.append(asyncio.create_task(client.run(float("inf"))))
         return history, tasks
 
-    async def _wait_whole(self, load: Load, since: float) -> float | None:
+    async def _wait_replicated(self, load: Load, since: float) -> float | None:
         """Return the seconds until full replication, or None on timeout.
 
         A killed writer can leave pieces of a stripe that no record references and that cannot be
@@ -296,17 +296,17 @@ HEADER = (
 )
 
 
-async def make_buckets(endpoints: Endpoints, *, coded: str) -> None:
+async def create_buckets(endpoints: Endpoints, *, coded: str) -> None:
     """Create the contenders' bucket and the load's replicated and erasure buckets."""
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region
     ) as client:
         for bucket in (BUCKETS[0], CONTAINER):
-            (await client.make_container(bucket)).expect()
-    await asyncio.to_thread(make_coded, endpoints, BUCKETS[1], coded)
+            (await client.create_container(bucket)).expect()
+    await asyncio.to_thread(create_policy_container, endpoints, BUCKETS[1], coded)
 
 
-def make_coded(endpoints: Endpoints, container: str, policy: str) -> None:
+def create_policy_container(endpoints: Endpoints, container: str, policy: str) -> None:
     """Create a container with a storage policy, which only the Swift API supports.
 
     Raises:

@@ -37,14 +37,14 @@ class FaultInjector(NamedTuple):
     after: Callable[[LiveCluster], None] | None = None
 
 
-def one_node(cluster: LiveCluster, rng: random.Random) -> LiveNode:
+def pick_node(cluster: LiveCluster, rng: random.Random) -> LiveNode:
     """Pick a random node other than the primary, which manages membership and rings."""
     return rng.choice(cluster.nodes[1:])
 
 
 def kill(cluster: LiveCluster, rng: random.Random) -> None:
     """Send SIGKILL to every process of one node."""
-    one_node(cluster, rng).kill()
+    pick_node(cluster, rng).kill()
 
 
 def lose_zone(cluster: LiveCluster, rng: random.Random) -> None:
@@ -55,7 +55,7 @@ def lose_zone(cluster: LiveCluster, rng: random.Random) -> None:
 
 def pause(cluster: LiveCluster, rng: random.Random) -> None:
     """Freeze a node's processes while its kernel keeps responding."""
-    one_node(cluster, rng).pause()
+    pick_node(cluster, rng).pause()
 
 
 def _sides(cluster: LiveCluster, rng: random.Random) -> tuple[list[int], list[int]]:
@@ -84,19 +84,19 @@ def skew_clocks(cluster: LiveCluster, rng: random.Random) -> None:
 
 def fill_disk(cluster: LiveCluster, rng: random.Random) -> None:
     """Make one device report that it is full."""
-    node = one_node(cluster, rng)
+    node = pick_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(full=True))
 
 
 def slow_disk(cluster: LiveCluster, rng: random.Random) -> None:
     """Delay every operation on one device by a quarter of a second."""
-    node = one_node(cluster, rng)
+    node = pick_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(delay_s=SLOW_S))
 
 
 def break_disk(cluster: LiveCluster, rng: random.Random) -> None:
     """Make every operation on one device fail with an I/O error."""
-    node = one_node(cluster, rng)
+    node = pick_node(cluster, rng)
     node.set_disk(rng.choice(node.devices()), FaultyDisk(broken=True))
 
 
@@ -129,7 +129,7 @@ def scrub(cluster: LiveCluster) -> None:
 
 def wipe(cluster: LiveCluster, rng: random.Random) -> None:
     """Erase a device and replace it with an empty one, as an operator would."""
-    node = one_node(cluster, rng)
+    node = pick_node(cluster, rng)
     device = rng.choice(node.devices())
     node.wipe(device)
     cluster.nodes[0].command("ring", "replace", str(device.id))
@@ -149,7 +149,7 @@ def join_three(cluster: LiveCluster, rng: random.Random) -> None:
     apply(cluster)
 
 
-def leave_one(cluster: LiveCluster, rng: random.Random) -> None:
+def remove_node(cluster: LiveCluster, rng: random.Random) -> None:
     """Drain a node and remove it from the cluster."""
     node = rng.choice(cluster.nodes[cluster.first_count :] or cluster.nodes[1:])
     primary_node = cluster.nodes[0]
@@ -191,7 +191,7 @@ TROUBLES = (
     FaultInjector("bitrot", "flipped bits", rot, after=scrub),
     FaultInjector("wipe", "a device wiped", wipe),
     FaultInjector("ring", "three nodes join", join_three),
-    FaultInjector("ring", "a node leaves", leave_one),
+    FaultInjector("ring", "a node leaves", remove_node),
     FaultInjector("ring", "weights change", change_weights),
     FaultInjector("kill-all", "everything killed at once", lose_everything, bounded=False),
 )

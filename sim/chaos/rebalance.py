@@ -22,7 +22,7 @@ from apid.operate.replication import RebalanceMonitor
 from core.errors import RingstackError, Unavailable
 from ring.store import RingStore
 from sim.chaos.cluster import LiveCluster
-from sim.chaos.durability import Options, make_buckets
+from sim.chaos.durability import Options, create_buckets
 from sim.chaos.load import Load, PhaseStats
 from sim.chaos.node import LiveNode
 
@@ -93,7 +93,7 @@ class Rebalance:
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
         coded = "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
-        await make_buckets(endpoints[0], coded=coded)
+        await create_buckets(endpoints[0], coded=coded)
         options = self.wanted
         load = self._load = Load(
             endpoints,
@@ -198,7 +198,7 @@ class Rebalance:
         with self.cluster.links() as cluster:
             watch = RebalanceMonitor(RingStore(self.cluster.nodes[0].installation.ring), cluster)
             await cluster.wait_up(5.0)
-            while (stand := await watch.stand()) is not None:
+            while (stand := await watch.progress()) is not None:
                 done = figures.planned_bytes - stand.left_bytes
                 if disturb is not None and done > figures.planned_bytes / 4:
                     await disturb(figures, watch)
@@ -223,13 +223,13 @@ class Rebalance:
         await asyncio.to_thread(self._ring, "pause")
         # Let every node receive the pause and finish its current copies.
         await asyncio.sleep(3.0)
-        before = await watch.stand()
+        before = await watch.progress()
         self._moved_before[primary_node.name] = await asyncio.to_thread(
             repair_bytes, primary_node
         ) + (self._moved_before.get(primary_node.name, 0))
         await asyncio.to_thread(primary_node.kill_daemon, "noded")
         await asyncio.sleep(PAUSED_S)
-        after = await watch.stand()
+        after = await watch.progress()
         if before is not None and after is not None:
             figures.paused_bytes = before.left_bytes - after.left_bytes
         await asyncio.to_thread(self._ring, "resume")

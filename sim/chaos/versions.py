@@ -39,7 +39,7 @@ class Row(NamedTuple):
     version_id: str
 
 
-class LiveKeeper:
+class LiveVersionClient:
     """Versioning test client with an S3 and a Swift connection.
 
     `wrong` collects violations. `ids` maps (name, ETag) to a version ID and is shared by all
@@ -185,7 +185,7 @@ def listed(response: Answer) -> list[Row]:
     return rows
 
 
-async def make_bucket(endpoints: Endpoints, history: History) -> None:
+async def create_bucket(endpoints: Endpoints, history: History) -> None:
     """Create the bucket with object lock, versioning and the lifecycle rule.
 
     Raises:
@@ -203,7 +203,7 @@ async def make_bucket(endpoints: Endpoints, history: History) -> None:
         operation.finish(loop.time(), h.OK)
 
 
-async def look_at_the_end(endpoints: Endpoints, history: History) -> list[str]:
+async def verify_final_state(endpoints: Endpoints, history: History) -> list[str]:
     """List and read all versions after healing, and return the violations."""
     loop = asyncio.get_running_loop()
     wrong = []

@@ -53,7 +53,7 @@ def swarm(rng: random.Random) -> Faults:
     )
 
 
-def told(faults: Faults) -> str:
+def describe(faults: Faults) -> str:
     """Format the enabled faults as readable text."""
     both = {**faults._asdict(), **faults.network._asdict()}
     had = (f"{name} {value:.3g}" for name, value in both.items() if name != "network" and value)

@@ -81,21 +81,21 @@ class InvariantChecker:
             trace.update(line.encode())
         return trace.hexdigest()
 
-    def told_gone(self, name: str) -> None:
+    def record_deleted(self, name: str) -> None:
         """Record that the deletion of a resource was acknowledged."""
         self._db.execute("INSERT INTO seen.gone VALUES (?)", (name,))
         self._db.commit()
 
     async def look(self) -> None:
         """Copy the state of hosts, storage and users into the `seen` tables."""
-        for table, table_rows in (await self._seen()).items():
+        for table, table_rows in (await self._observed_rows()).items():
             self._db.execute(f"DELETE FROM seen.{table}")  # noqa: S608 - our own names
             compare.fill(self._db, f"seen.{table}", table_rows)
         self._db.execute("DELETE FROM seen.there")
         self._db.execute(f"INSERT INTO seen.there {THERE}")
         self._db.commit()
 
-    async def _seen(self) -> dict[str, Iterable[tuple[object, ...]]]:
+    async def _observed_rows(self) -> dict[str, Iterable[tuple[object, ...]]]:
         site, ledger = self._site, self._ledger
         machines = [
             (host, server_id, machine)

@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from sim.loop import NODE
-from sim.plane.faults import Faults, swarm, told
+from sim.plane.faults import Faults, describe, swarm
 from sim.plane.loop import ProcessLoop
 from sim.plane.site import SimCloud
 from sim.plane.stage import Stage, furnish
@@ -139,11 +139,11 @@ class Runner:
             os.close(writer)
             return child, reader
         try:
-            self._tell(play, writer)
+            self._run_child(play, writer)
         finally:
             os._exit(0)  # The child must never continue into the parent's code.
 
-    def _tell(self, play: Scenario, writer: int) -> None:
+    def _run_child(self, play: Scenario, writer: int) -> None:
         gc.disable()
         data = self._data.with_name(f"{self._data.name}-{os.getpid()}")
         try:
@@ -189,7 +189,7 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
         stage.nemesis.kills,
         world.loop.now - 1000,
         time.process_time() - began,
-        told(faults),
+        describe(faults),
         world.log or [],
     )
 

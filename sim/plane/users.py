@@ -55,7 +55,7 @@ class CloudUnderTest(Protocol):
     def world(self) -> Notes:
         """Event log of the run."""
 
-    def door(self, rng: random.Random) -> str:
+    def pick_endpoint(self, rng: random.Random) -> str:
         """Return the base URL of one of the API endpoints."""
 
     def token(self, project: str) -> str:
@@ -71,7 +71,7 @@ class Observer(Protocol):
     async def glance(self) -> list[str]:
         """Return the violations of the invariants that must always hold."""
 
-    def told_gone(self, name: str) -> None:
+    def record_deleted(self, name: str) -> None:
         """Record that the deletion of a resource was acknowledged."""
 
 
@@ -107,7 +107,7 @@ class Caller:
     ) -> tuple[int, Any]:
         """Send a request and return its status and JSON, or (0, None) without a response."""
         site = self.site
-        endpoint = site.door(self.rng)
+        endpoint = site.pick_endpoint(self.rng)
         sent = {"X-Auth-Token": site.token(self.project), **(headers or {})}
         if service in VERSION:
             sent["OpenStack-API-Version"] = VERSION[service]
@@ -160,7 +160,7 @@ class Caller:
         status, _ = await self.ask(service, "DELETE", f"{path}/{name}")
         if 200 <= status < 300:
             self.ledger.gone.add(name)
-            self.judge.told_gone(name)
+            self.judge.record_deleted(name)
             await self.look()
         elif 400 <= status < 500:
             self.ledger.leaving[name] -= 1
@@ -187,7 +187,7 @@ class User(Caller):
         resource_ids = self.ledger.own(kind, self.project)
         return self.rng.choice(resource_ids) if resource_ids else None
 
-    async def one_more(self, kind: str, body: dict[str, Any]) -> str | None:
+    async def create_or_evict(self, kind: str, body: dict[str, Any]) -> str | None:
         """Create a resource, or delete one if the project has reached its limit."""
         resource_ids = self.ledger.own(kind, self.project)
         if len(resource_ids) < ENOUGH.get(kind, 3):
@@ -211,12 +211,12 @@ class User(Caller):
             body["snapshot_id"] = pin
         elif draw < 0.5 and (source := self.any("volume")):
             body["source_volid"] = source
-        await self.one_more("volume", body)
+        await self.create_or_evict("volume", body)
 
     async def snapshot(self) -> None:
         """Snapshot a volume, even if it is in use."""
         if volume := self.any("volume"):
-            await self.one_more("snapshot", {"volume_id": volume, "force": True})
+            await self.create_or_evict("snapshot", {"volume_id": volume, "force": True})
 
     async def backup(self) -> None:
         """Create a backup, or restore one into a new volume."""
@@ -226,7 +226,7 @@ class User(Caller):
             if status == 202:
                 self.ledger.made["volume"][response["restore"]["volume_id"]] = self.project
         elif volume := self.any("volume"):
-            await self.one_more("backup", {"volume_id": volume, "force": True})
+            await self.create_or_evict("backup", {"volume_id": volume, "force": True})
 
     async def hand_over(self) -> None:
         """Transfer a volume to the other project."""
@@ -286,14 +286,14 @@ class User(Caller):
     async def image(self) -> None:
         """Create an image and upload its data."""
         body = {"name": "uploaded", "disk_format": "raw", "container_format": "bare"}
-        if name := await self.one_more("image", body):
+        if name := await self.create_or_evict("image", body):
             await self.ask("image", "PUT", f"/images/{name}/file", b"x" * 9000, OCTETS)
 
     # -- Ports and floating IPs -------------------------------------------------------------------
 
     async def port(self) -> None:
         """Create a port for a future server."""
-        await self.one_more("port", {"network_id": self.given.network})
+        await self.create_or_evict("port", {"network_id": self.given.network})
 
     async def floating(self) -> None:
         """Allocate, associate or disassociate a floating IP."""
@@ -302,7 +302,7 @@ class User(Caller):
             body = {"floatingip": {"port_id": port if self.rng.random() < 0.7 else None}}
             await self.ask("network", "PUT", f"/floatingips/{address}", body)
         else:
-            await self.one_more("floatingip", {"floating_network_id": self.given.outside})
+            await self.create_or_evict("floatingip", {"floating_network_id": self.given.outside})
 
     # -- Servers ----------------------------------------------------------------------------------
 
@@ -318,7 +318,7 @@ class User(Caller):
             body["block_device_mapping_v2"] = [disk]
         else:
             body["imageRef"] = self.given.image
-        name = await self.one_more("server", body)
+        name = await self.create_or_evict("server", body)
         if volume and dies:
             self._dies_with(volume, name)
 

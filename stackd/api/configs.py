@@ -13,7 +13,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.api import hidden_parameters
-from stackd.api.lookup import own
+from stackd.api.lookup import require_own_project
 from stackd.db import software_configs
 from stackd.fault import StackFault
 from stackd.service import Service
@@ -58,7 +58,7 @@ class Configs:
         ]
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
-        own(call)
+        require_own_project(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
             text_ = f"Software config with id {call.variables['config_id'][:80]} not found"
@@ -67,7 +67,7 @@ class Configs:
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's software configs."""
-        own(call)
+        require_own_project(call)
         columns = [TABLE.c[name] for name in ("id", "name", "group", "created_us")]
         statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
         async with self._database.read() as db:
@@ -75,12 +75,14 @@ class Configs:
                 db, statement.order_by(TABLE.c.created_us, TABLE.c.id)
             )
         return {
-            "software_configs": [software_configs.shown(row, brief=True) for row in config_rows]
+            "software_configs": [
+                software_configs.render_config(row, brief=True) for row in config_rows
+            ]
         }
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a software config."""
-        own(call)
+        require_own_project(call)
         row = software_configs.new_row(
             self._service, call.identity.project_id, call.body.get("name") or ""
         )
@@ -91,13 +93,15 @@ class Configs:
         }
         async with self._database.write() as db:
             await software_configs.insert(db, row)
-        return {"software_config": software_configs.shown(row)}
+        return {"software_config": software_configs.render_config(row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a software config, including its content."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        return {"software_config": hidden_parameters.config(call, software_configs.shown(row))}
+        return {
+            "software_config": hidden_parameters.config(call, software_configs.render_config(row))
+        }
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a software config."""

@@ -17,7 +17,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.api import hidden_parameters
-from stackd.api.lookup import own
+from stackd.api.lookup import require_own_project
 from stackd.db import software_configs, software_deployments
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault
@@ -67,7 +67,7 @@ class Deployments:
         ]
 
     async def _one(self, db: Connection, call: ApiRequest) -> Row:
-        own(call)
+        require_own_project(call)
         name = call.variables["deployment_id"]
         row = await rows.by_id(db, TABLE, name)
         if row is None or row["project_id"] != call.identity.project_id:
@@ -103,26 +103,26 @@ class Deployments:
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the deployments of the project or of one server."""
-        own(call)
+        require_own_project(call)
         async with self._database.read() as db:
             deployment_rows = await self._of(db, call, call.query.get("server_id"))
         return {
             "software_deployments": [
-                hidden_parameters.deployment(call, _shown(row)) for row in deployment_rows
+                hidden_parameters.deployment(call, _render(row)) for row in deployment_rows
             ]
         }
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Return a server's software configs with their input values, for its agent."""
-        own(call)
+        require_own_project(call)
         async with self._database.read() as db:
             deployment_rows = await self._of(db, call, call.variables["server_id"])
-            configs = await software_deployments.told_of(db, deployment_rows)
+            configs = await software_deployments.agent_configs(db, deployment_rows)
         return {"metadata": [hidden_parameters.config(call, config) for config in configs]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a deployment of a software config on a server."""
-        own(call)
+        require_own_project(call)
         for name in ("config_id", "server_id"):
             if name not in call.body:
                 raise StackFault(400, "ValueError", f"{name} is missing")
@@ -131,17 +131,17 @@ class Deployments:
             fields["server_id"] = call.body["server_id"]
             row = software_deployments.new_row(self._service, call.identity.project_id, **fields)
             same = {"project_id": row["project_id"]}
-            await software_configs.check_room(db, TABLE, DEPLOYMENTS_MAX, **same)
+            await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, **same)
             same["server_id"] = row["server_id"]
-            await software_configs.check_room(db, TABLE, OF_SERVER_MAX, **same)
+            await software_configs.check_row_limit(db, TABLE, OF_SERVER_MAX, **same)
             await rows.insert(db, TABLE, row)
-        return {"software_deployment": _shown(row)}
+        return {"software_deployment": _render(row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one deployment."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        return {"software_deployment": hidden_parameters.deployment(call, _shown(row))}
+        return {"software_deployment": hidden_parameters.deployment(call, _render(row))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a deployment's config or record its result."""
@@ -149,7 +149,7 @@ class Deployments:
             row = await self._one(db, call)
             changes = await self._checked(db, call) | {"updated_us": self._service.now_us()}
             await rows.update(db, TABLE, row["id"], changes)
-        return {"software_deployment": _shown({**row, **changes})}
+        return {"software_deployment": _render({**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a deployment."""
@@ -158,7 +158,7 @@ class Deployments:
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-def _shown(row: Row) -> Row:
+def _render(row: Row) -> Row:
     names = ("id", "config_id", "server_id", "action", "status", "status_reason")
     return {
         **{name: row[name] for name in (*names, "input_values", "output_values")},

@@ -29,7 +29,7 @@ DEFAULTS = {"default", "Default"}
 
 def only_reads(call: ApiRequest) -> bool:
     """Return True if the caller may not export stacks, which reveals all values."""
-    return not call.may("stacks:export", {"project_id": call.identity.project_id})
+    return not call.is_allowed("stacks:export", {"project_id": call.identity.project_id})
 
 
 async def withholds(db: Connection, call: ApiRequest, row: Row) -> bool:
@@ -53,12 +53,12 @@ async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]
     A nested stack's template may contain values from its parent.
     """
     raw_template: dict[str, Any] = row["wanted"]["template"]
-    if await is_made_of_hidden(db, call, row):
+    if await may_derive_from_hidden(db, call, row):
         return withheld(raw_template)
     return without_defaults(raw_template) if only_reads(call) else raw_template
 
 
-async def is_made_of_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
+async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
     """Return True if a stack's whole template and all parameters must be withheld.
 
     This applies if another stack supplied them, even if that stack no longer owns it.
@@ -129,11 +129,11 @@ def handed_over(exported: Row) -> Row:
     secrets, within = secrets_of(stacks.load_definition(exported)), hidden_within(exported)
     if not secrets and not within and not hidden_in(exported["template"]):
         return exported
-    resources = _kept(exported["resources"], masking.Texts(secrets))
+    resources = _mask_resources(exported["resources"], masking.Texts(secrets))
     return {**without_hidden(exported, within), "resources": resources}
 
 
-def _kept(resources: Row, secrets: masking.Texts) -> Row:
+def _mask_resources(resources: Row, secrets: masking.Texts) -> Row:
     return {
         name: {
             **resource,
@@ -144,7 +144,7 @@ def _kept(resources: Row, secrets: masking.Texts) -> Row:
                 for key, part in resource["resource_data"].items()
             },
             **(
-                {"resources": _kept(resource["resources"], secrets)}
+                {"resources": _mask_resources(resource["resources"], secrets)}
                 if "resources" in resource
                 else {}
             ),

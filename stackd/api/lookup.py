@@ -12,14 +12,14 @@ from core.sql.rows import Row
 from stackd.db import stacks
 
 
-def own(call: ApiRequest) -> None:
+def require_own_project(call: ApiRequest) -> None:
     """Raise Fault 403 unless the path names the caller's project and policy allows it."""
     if call.variables.get("project_id") != call.identity.project_id:
         raise forbidden()
     call.allow(of={"project_id": call.identity.project_id})
 
 
-async def found(db: Connection, call: ApiRequest) -> Row:
+async def find_stack(db: Connection, call: ApiRequest) -> Row:
     """Return the stack named in the path.
 
     Administrators can also find other projects' stacks.
@@ -28,9 +28,9 @@ async def found(db: Connection, call: ApiRequest) -> Row:
         Fault: 403 if access is denied, or 404 if the stack is not found.
     """
     project_id = call.variables["project_id"]
-    sees_all = call.may("stacks:global_index")
+    sees_all = call.is_allowed("stacks:global_index")
     if not sees_all:
-        own(call)
+        require_own_project(call)
     call.allow(of={"project_id": project_id})
     name, stack_id = call.variables["stack_name"], call.variables.get("stack_id")
     table = stacks.TABLE

@@ -19,7 +19,7 @@ from core.sql.fair_lock import ASKER
 from core.sql.rows import Row
 from stackd.admin_rights import admins_of, givers
 from stackd.api import hidden_parameters, view
-from stackd.api.lookup import found
+from stackd.api.lookup import find_stack
 from stackd.api.stacks import ONE, check_not_in_progress, plainly
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
@@ -60,7 +60,7 @@ class Resources:
             Route("PATCH", item_path, "resource:mark_unhealthy", self.mark, 200, any_object),
             Route("POST", f"{item_path}/signal", "resource:signal", self.signal, 200),
             *(
-                Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.hear, 200)
+                Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.signal_by_secret, 200)
                 for method in ("POST", "PUT")
             ),
             Route("GET", "/signal/{resource_id}/{secret}", PUBLIC, self.read, 200),
@@ -74,7 +74,7 @@ class Resources:
         """List a stack's resources, including nested stacks up to `nested_depth`."""
         depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             owned_resources = await self._within(db, row, depth)
             parents = await _parent_resources(db, row)
             if call.query.flag("with_detail") and await hidden_parameters.withholds(db, call, row):
@@ -115,8 +115,8 @@ class Resources:
 
     async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and resource named in the path. Raises Fault 404."""
-        owner, name = await found(db, call), call.variables["resource_name"]
-        for row in await stacks.named(db, owner["id"], name):
+        owner, name = await find_stack(db, call), call.variables["resource_name"]
+        for row in await stacks.resources_by_name(db, owner["id"], name):
             return owner, row
         for row in await _paused_retired(db, owner["id"], name):
             return owner, row
@@ -196,7 +196,7 @@ class Resources:
             return
         async with self._database.read() as db:
             _, row = await self._one(db, call)
-        await self._tell(row, payload)
+        await self._deliver_signal(row, payload)
 
     async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
         """Clear a hook so that the paused action continues. Raises Fault 400 if it is not set."""
@@ -234,12 +234,12 @@ class Resources:
             task = ResourceContext(self._service, owner, row, row["properties"])
             return await kind_of(row["kind"], row["name"]).read(db, task)
 
-    async def hear(self, call: ApiRequest) -> None:
+    async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
         payload = _signal_data(call)
-        await self._tell(await self._known(call), payload)
+        await self._deliver_signal(await self._known(call), payload)
 
-    async def _tell(self, resource: Row, payload: Row) -> None:
+    async def _deliver_signal(self, resource: Row, payload: Row) -> None:
         """Deliver a signal, masking hidden values in its event text.
 
         Masking can take seconds, so it happens before the write transaction.
@@ -249,24 +249,28 @@ class Resources:
         """
         async with self._database.read() as db:
             owner = await stacks.get(db, resource["stack_id"])
-        _, reason = kind_of(resource["kind"], resource["name"]).heard(resource["data"], payload)
+        _, reason = kind_of(resource["kind"], resource["name"]).handle_signal(
+            resource["data"], payload
+        )
         masked_reason = await self._service.offload(stacks.without_hidden, owner, reason)
         async with self._database.together() as db:
             row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
             if row is None:
                 raise StackFault(404, "EntityNotFound", f"{resource['name']} has just gone.")
-            await self._heard(db, row, payload, "" if masked_reason == reason else masked_reason)
+            await self._apply_signal(
+                db, row, payload, "" if masked_reason == reason else masked_reason
+            )
 
-    async def _heard(self, db: Connection, row: Row, payload: Row, instead: str) -> None:
+    async def _apply_signal(self, db: Connection, row: Row, payload: Row, instead: str) -> None:
         """Apply a signal to a resource, record an event and wake the stack's worker.
 
         A non-empty `instead` replaces the event's reason. Raises Fault 400 for an invalid signal.
         """
         owner = await stacks.get(db, row["stack_id"])
         kind = kind_of(row["kind"], row["name"])
-        data, reason = kind.heard(row["data"], payload)
+        data, reason = kind.handle_signal(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
-        await kind.follow(
+        await kind.apply_signal(
             db, ResourceContext(self._service, owner, {**row, "data": data}, row["properties"])
         )
         event_row = {
@@ -292,7 +296,7 @@ class Resources:
         if "resource_name" in call.variables:
             conditions.append(event_columns.resource_name == call.variables["resource_name"])
         async with self._database.read() as db:
-            root = await found(db, call)
+            root = await find_stack(db, call)
             tree = stacks.tree(root["id"], depth)
             in_tree = event_columns.stack_id.in_(tree)
             if marker := call.query.get("marker"):
@@ -325,7 +329,7 @@ class Resources:
     async def event(self, call: ApiRequest) -> dict[str, Any]:
         """Return one event."""
         async with self._database.read() as db:
-            owner = await found(db, call)
+            owner = await find_stack(db, call)
             row = await rows.by_id(db, stacks.EVENTS, call.variables["event_id"])
         if row is None or row["stack_id"] != owner["id"]:
             raise StackFault(404, "EntityNotFound", "The Event could not be found.")
@@ -345,7 +349,7 @@ class Resources:
         if action not in ACTIONS:
             raise bad_request(f"Invalid action {action[:40]} specified")
         async with self._database.write() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             if action in ROUNDS:
                 columns = self._round(row, ROUNDS[action])
             else:

@@ -13,7 +13,7 @@ from core.sql.rows import Row
 from stackd import abandon_adopt, restore
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters
-from stackd.api.lookup import found
+from stackd.api.lookup import find_stack
 from stackd.api.stacks import (
     ONE,
     change_owner,
@@ -28,7 +28,7 @@ from stackd.db import snapshots, stacks
 from stackd.db.software_configs import time_text
 from stackd.engine import rollback
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.resources.server import makes_volumes
+from stackd.resources.server import creates_volumes
 from stackd.service import Service
 
 GIVEN = ObjectSchema({"name": nullable(text(0, 255))})
@@ -63,7 +63,7 @@ class Snapshots:
 
     async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and snapshot named in the path. Raises Fault 404."""
-        stack, name = await found(db, call), call.variables["snapshot_id"]
+        stack, name = await find_stack(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
         if row is None or row["stack_id"] != stack["id"]:
             text_ = f"The Snapshot ({name[:80]}) for Stack ({stack['name']}) could not be found."
@@ -73,8 +73,8 @@ class Snapshots:
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List a stack's snapshots without their data."""
         async with self._database.read() as db:
-            snapshot_rows = await snapshots.of_stack(db, (await found(db, call))["id"])
-        return {"snapshots": [shown({**row, "data": None}) for row in snapshot_rows]}
+            snapshot_rows = await snapshots.of_stack(db, (await find_stack(db, call))["id"])
+        return {"snapshots": [render_snapshot({**row, "data": None}) for row in snapshot_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one snapshot with its data."""
@@ -83,19 +83,19 @@ class Snapshots:
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
             member_data = await self._service.offload(hidden_parameters.handed_over, row["data"])
             row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, member_data)
-        return {"snapshot": shown(row)}
+        return {"snapshot": render_snapshot(row)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start a snapshot, which creates server images and volume backups."""
         check_rights(call)
         async with self._database.write() as db:
-            stack = await found(db, call)
+            stack = await find_stack(db, call)
             check_not_in_progress(stack)
-            await _check_kept(db, stack)
+            await _check_snapshot_supported(db, stack)
             name = call.body.get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
             await self._begin(db, stack, stacks.SNAPSHOT)
-        return shown(row)
+        return render_snapshot(row)
 
     async def _begin(self, db: Connection, stack: Row, action: str, **columns: Any) -> None:
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
@@ -148,7 +148,7 @@ class Snapshots:
         return ApiResponse(None)
 
 
-async def _check_kept(db: Connection, stack: Row) -> None:
+async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
     text_ = ""
     if is_amazon(stack["wanted"]["template"]):
@@ -156,13 +156,13 @@ async def _check_kept(db: Connection, stack: Row) -> None:
     for resource in await snapshots.all_in(db, stack["id"]):
         if resource["kind"].startswith(NOT_KEPT):
             text_ = f"Snapshots of {resource['kind']} are not built: {resource['name']}"
-        if resource["kind"] == "OS::Nova::Server" and makes_volumes(resource["properties"]):
+        if resource["kind"] == "OS::Nova::Server" and creates_volumes(resource["properties"]):
             text_ = f"Snapshots of volumes that are no resources are not built: {resource['name']}"
     if text_:
         raise StackFault(501, "NotSupported", text_)
 
 
-def shown(row: Row) -> Row:
+def render_snapshot(row: Row) -> Row:
     """Return the API representation of a snapshot."""
     document = {name: row[name] for name in ("id", "name", "status", "data")}
     document["creation_time"] = time_text(row["created_us"])

@@ -27,7 +27,7 @@ from stackd import abandon_adopt, custom_constraints, quota, restore, sources
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
-from stackd.api.lookup import found, own, stack_owner
+from stackd.api.lookup import find_stack, require_own_project, stack_owner
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     MALFORMED_VALUE_ERRORS,
@@ -173,7 +173,7 @@ class Stacks:
     async def lead(self, call: ApiRequest) -> ApiResponse:
         """Redirect to the same path with the stack ID added."""
         async with self._database.read() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
         parts = {name: quote(value, safe="") for name, value in call.variables.items()}
         more = call.route.path.removeprefix(f"{TOP}/{{stack_name}}").strip("/").format(**parts)
         query = f"?{call.request.query}" if call.request.query else ""
@@ -182,7 +182,7 @@ class Stacks:
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's stacks, newest first, or all projects' with `global_tenant`."""
-        own(call)
+        require_own_project(call)
         table, query = stacks.TABLE, call.query
         if query.flag("global_tenant"):
             call.allow("stacks:global_index")
@@ -225,10 +225,12 @@ class Stacks:
         Raises:
             TemplateFault: The template, environment or files are invalid.
         """
-        definition, is_fetched = await sources.asked_for(
+        definition, is_fetched = await sources.definition_from_request(
             self._service, stack_owner(call), body, former
         )
-        definition = await exports.known_to(self._service, call.identity.project_id, definition)
+        definition = await exports.with_imports_and_region(
+            self._service, call.identity.project_id, definition
+        )
         parts = [] if former is None else [former.admins]
         parts += [()] if is_fetched else []
         # The CloudFormation API passes on the administrators that supplied the input.
@@ -256,7 +258,7 @@ class Stacks:
 
     async def _asked(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
-        own(call)
+        require_own_project(call)
         check_rights(call)
         identity = call.identity
         name = str(body.get("stack_name") or "")
@@ -344,13 +346,13 @@ class Stacks:
                 {},
             )
             await custom_constraints.check(task, design, before.parameters if before else None)
-            design.afresh(design.evaluate)
+            design.reset_budget(design.evaluate)
             # Called only to raise on unsupported changes.
             await self._offload(preview.changes, design, resource_rows)
             exported = await self._offload(design.exported)
             return _Change(await self._noted(call, requested, design), exported)
         except TemplateFault as error:
-            raise await self._offload(_refusal, call, row, error) from None
+            raise await self._offload(_masked_error, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """Return the effect of an update on each resource.
@@ -361,9 +363,9 @@ class Stacks:
         if call.body.get("converge"):
             check_rights(call)
         async with self._database.read() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             resource_rows = await stacks.resources_of(db, row["id"])
-            owner_columns = await _keeper(self._service, db, call, row)
+            owner_columns = await _new_owner_columns(self._service, db, call, row)
             is_withheld = await hidden_parameters.withholds(db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
@@ -372,7 +374,7 @@ class Stacks:
             updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
-            raise await self._offload(_refusal, call, row, error) from None
+            raise await self._offload(_masked_error, call, row, error) from None
         resource_changes = await self._offload(view.changes, *top_level)
         for inner, changes in within if call.query.flag("show_nested") else ():
             location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
@@ -387,18 +389,18 @@ class Stacks:
         """Start a stack update, storing the previous definition for rollback."""
         check_rights(call)
         async with self._database.read() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             _check_change(row)
             resource_rows = await stacks.resources_of(db, row["id"])
-            owner_columns = await _keeper(self._service, db, call, row)
+            owner_columns = await _new_owner_columns(self._service, db, call, row)
         change = await self._changed(call, row, resource_rows)
         try:
             updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
-            raise await self._offload(_refusal, call, row, error) from None
+            raise await self._offload(_masked_error, call, row, error) from None
         async with self._database.write() as db:
-            before, row = row, await found(db, call)
+            before, row = row, await find_stack(db, call)
             is_changed = _check_change(row)
             former = row["former"] if is_changed and row["former"] else row["wanted"]
             is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
@@ -438,7 +440,7 @@ class Stacks:
         """Start deleting a stack and its resources, superseding any action in progress."""
         check_rights(call)
         async with self._database.write() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             if row["deleted_us"]:
                 raise stacks.absent(row["id"])
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
@@ -463,9 +465,9 @@ class Stacks:
     async def export(self, call: ApiRequest) -> Row:
         """Return the data that another cloud or stack needs to adopt this stack."""
         async with self._database.read() as db:
-            row = await found(db, call)
-            exported = await abandon_adopt.told(db, row)
-            is_withheld = await hidden_parameters.is_made_of_hidden(db, call, row)
+            row = await find_stack(db, call)
+            exported = await abandon_adopt.export_stack(db, row)
+            is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
         exported = await self._offload(_open, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
         return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
@@ -474,20 +476,20 @@ class Stacks:
         """Export the stack and delete it, leaving its physical resources in place."""
         check_rights(call)
         async with self._database.write() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             check_not_in_progress(row)
             if row["owner_id"] is not None:
                 text_ = f"{row['name']} is within a stack: abandon that"
                 raise StackFault(409, "ActionInProgress", text_)
             await exports.check_free(db, row)
-            exported = await abandon_adopt.told(db, row)
-            await abandon_adopt.give_up(db, self._service, row)
+            exported = await abandon_adopt.export_stack(db, row)
+            await abandon_adopt.abandon_stack(db, self._service, row)
         return await self._offload(_open, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
         """Return the stack's template."""
         async with self._database.read() as db:
-            row = await found(db, call)
+            row = await find_stack(db, call)
             raw_template = await hidden_parameters.template(db, call, row)
         return await self._offload(view.masked, row, raw_template)
 
@@ -527,12 +529,12 @@ class Stacks:
     async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
         """Return the stack and whether its inputs must be withheld from the caller."""
         async with self._database.read() as db:
-            row = await found(db, call)
-            return row, await hidden_parameters.is_made_of_hidden(db, call, row)
+            row = await find_stack(db, call)
+            return row, await hidden_parameters.may_derive_from_hidden(db, call, row)
 
     async def _row(self, call: ApiRequest) -> Row:
         async with self._database.read() as db:
-            return await found(db, call)
+            return await find_stack(db, call)
 
     async def _told(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
@@ -600,7 +602,7 @@ def checked(service: Service, row: Row) -> ResolvedTemplate:
     return design
 
 
-def _refusal(call: ApiRequest, row: Row, error: Refused) -> StackFault:
+def _masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
     """Return a 400 error for a stack update, with hidden values masked for the caller."""
     is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
     secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
@@ -641,13 +643,13 @@ async def change_owner(service: Service, db: Connection, call: ApiRequest, row: 
     An administrator from another project takes over only if the current owner has no role left in
     the project.
     """
-    if owner_columns := await _keeper(service, db, call, row):
+    if owner_columns := await _new_owner_columns(service, db, call, row):
         await rows.update_where(
             db, stacks.TABLE, owner_columns, stacks.TABLE.c.root_id == row["root_id"]
         )
 
 
-async def _keeper(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
+async def _new_owner_columns(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
     """Return the owner columns to set, or an empty dict if the owner stays."""
     project_id = row["project_id"]
     is_from_here = call.identity.project_id == project_id

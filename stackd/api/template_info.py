@@ -15,7 +15,7 @@ from core.sql.columns import NAME_CHARS
 from core.sql.rows import Row
 from stackd import custom_constraints, sources
 from stackd.admin_rights import givers
-from stackd.api.lookup import own, stack_owner
+from stackd.api.lookup import require_own_project, stack_owner
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
@@ -37,7 +37,7 @@ from stackd.template.functions import Function
 from stackd.template.hot import ALIASES, VERSIONS, Template, nearest
 from stackd.template.languages import dialect_of, parsed
 from stackd.template.parameters import ends, is_missing
-from stackd.template.pattern import fits
+from stackd.template.pattern import matches_pattern
 from stackd.template.yaql_client import Expressions
 from stackd.validation import nested as check_within
 from stackd.validation.outline import NOBODY, ResourceBudget, within
@@ -104,10 +104,12 @@ class Language:
 
         Custom constraints are checked only for values that the request supplies.
         """
-        own(call)
+        require_own_project(call)
         borne = _borne(call)
         try:
-            definition, _ = await sources.asked_for(self._service, stack_owner(call), call.body)
+            definition, _ = await sources.definition_from_request(
+                self._service, stack_owner(call), call.body
+            )
             result, design = await self._service.offload(self._validate, call, definition, borne)
             admins = givers(call.identity, call.identity.project_id)
             stack = {**stack_owner(call), "action": stacks.INIT, "wanted": {"admins": admins}}
@@ -208,7 +210,7 @@ class Language:
 
     async def types(self, call: ApiRequest) -> dict[str, Any]:
         """List the resource type names."""
-        own(call)
+        require_own_project(call)
         pattern = call.query.get("name") or ""
         if len(pattern) > NAME_CHARS:
             raise bad_request(f"The name is longer than {NAME_CHARS} characters.")
@@ -227,7 +229,7 @@ class Language:
         return {"resource_types": names}
 
     def _known(self, call: ApiRequest) -> ResourceType:
-        own(call)
+        require_own_project(call)
         name = call.variables["type_name"]
         if name not in KINDS:
             text = f"The Resource Type ({name[:255]}) could not be found.{nearest(name, KINDS)}"
@@ -296,7 +298,7 @@ class Language:
 
     async def versions(self, call: ApiRequest) -> dict[str, Any]:
         """List the supported template versions."""
-        own(call)
+        require_own_project(call)
         names: dict[str, list[str]] = {hot_version: [] for hot_version in VERSIONS}
         for alias, version in ALIASES.items():
             names[version].append(alias)
@@ -315,7 +317,7 @@ class Language:
 
     async def functions(self, call: ApiRequest) -> dict[str, Any]:
         """List the functions of a template version."""
-        own(call)
+        require_own_project(call)
         requested = call.variables["version"].removeprefix("heat_template_version.")
         version = AMAZONS.get(requested) or ALIASES.get(requested, requested)
         if version not in VERSIONS and requested not in AMAZONS:
@@ -335,7 +337,7 @@ class Language:
 
     async def services(self, call: ApiRequest) -> dict[str, Any]:
         """List the orchestration engines. The API process itself is the engine."""
-        own(call)
+        require_own_project(call)
         now = time_text(self._service.now_us())
         engine: dict[str, Any] = {
             "id": self._service.node,
@@ -353,7 +355,7 @@ class Language:
 
     async def build(self, call: ApiRequest) -> dict[str, Any]:
         """Return the API and engine release numbers."""
-        own(call)
+        require_own_project(call)
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
 
 
@@ -371,7 +373,7 @@ def _borne(call: ApiRequest) -> frozenset[str]:
 
 def _types_like(pattern: str) -> list[str]:
     """Return the resource type names that contain a pattern. Raises TemplateFault."""
-    return sorted(name for name in KINDS if fits(f"(?i).*(?:{pattern}).*", name, "name"))
+    return sorted(name for name in KINDS if matches_pattern(f"(?i).*(?:{pattern}).*", name, "name"))
 
 
 def _about(function: Function) -> str:

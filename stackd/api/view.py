@@ -33,7 +33,7 @@ SIGNAL = r"rsw1\.[\w=-]+"
 async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
     """Mask signal URLs and bucket access keys if the caller may not send signals."""
     project_id, resources = call.identity.project_id, stacks.RESOURCES
-    if call.may("resource:signal", {"project_id": project_id}):
+    if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
     of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
@@ -91,7 +91,7 @@ BRIEF = sa.select(  # All stack columns except the definitions, which can be meg
 
 def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return a stack's list entry. Callers that see all projects also get its project."""
-    project_field = {"project": row["project_id"]} if call.may("stacks:global_index") else {}
+    project_field = {"project": row["project_id"]} if call.is_allowed("stacks:global_index") else {}
     return {
         "id": row["id"],
         **project_field,

@@ -179,7 +179,9 @@ class CloudFormation:
 
     # -- Orchestration API calls ------------------------------------------------------------------
 
-    async def _ask(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
+    async def _call_orchestration(
+        self, call: ApiRequest, method: str, path: str, body: Any = None
+    ) -> Any:
         """Call the Orchestration API with the caller's rights. Raises QueryFault on error."""
         target = f"{NATIVE}/{call.identity.project_id}/{path}"
         status, response = await self._service.apps.ask(call, method, target, body)
@@ -261,7 +263,7 @@ class CloudFormation:
         body |= {"stack_name": params.get("StackName"), "disable_rollback": stays}
         if params.get("TimeoutInMinutes"):
             body["timeout_mins"] = int(params["TimeoutInMinutes"])
-        response = await self._ask(call, "POST", "stacks", body)
+        response = await self._call_orchestration(call, "POST", "stacks", body)
         return {"StackId": await self._arn(call, response["stack"]["id"])}
 
     async def _arn(self, call: ApiRequest, stack_id: str) -> str:
@@ -284,7 +286,7 @@ class CloudFormation:
         """Update a stack. As in AWS, a stack in DELETE_FAILED raises QueryFault."""
         if (row["action"], row["status"]) == (stacks.DELETE, stacks.FAILED):
             raise invalid(f"Stack:{row['name']} is in DELETE_FAILED state and can not be updated.")
-        await self._ask(call, "PUT", f"stacks/{row['id']}/{row['id']}", body)
+        await self._call_orchestration(call, "PUT", f"stacks/{row['id']}/{row['id']}", body)
 
     async def cancel(self, call: ApiRequest, params: Given) -> None:
         """Handle CancelUpdateStack. It never cancels a rollback that has just begun."""
@@ -293,7 +295,7 @@ class CloudFormation:
             if row["action"] not in {stacks.UPDATE, stacks.RESTORE}:
                 raise invalid("CancelUpdateStack cannot be called from current stack status")
             path = f"stacks/{row['id']}/{row['id']}/actions"
-            await self._ask(call, "POST", path, {"cancel_update": None})
+            await self._call_orchestration(call, "POST", path, {"cancel_update": None})
 
     async def delete(self, call: ApiRequest, params: Given) -> None:
         """Handle DeleteStack. Deleting a stack that does not exist succeeds."""
@@ -305,7 +307,7 @@ class CloudFormation:
                     raise
                 return
         if not row["deleted_us"]:
-            await self._ask(call, "DELETE", f"stacks/{row['id']}/{row['id']}")
+            await self._call_orchestration(call, "DELETE", f"stacks/{row['id']}/{row['id']}")
 
     async def describe(self, call: ApiRequest, params: Given) -> Given:
         """Handle DescribeStacks."""
@@ -331,8 +333,8 @@ class CloudFormation:
             if row is None:
                 return None
             resource_rows = await stacks.resources_of(db, stack_id)
-            is_withheld = await hidden_parameters.is_made_of_hidden(db, call, row)
-        description = await self._offload(_shown, row, resource_rows, self._region)
+            is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
+        description = await self._offload(_describe_stack, row, resource_rows, self._region)
         if is_withheld and "Parameters" in description:
             for entry in description["Parameters"]:
                 entry["ParameterValue"] = view.HIDDEN
@@ -459,7 +461,7 @@ class CloudFormation:
         if params.get("StackName"):
             async with self._database.read() as db:
                 row = await self._stack(db, call, params["StackName"])
-                if await hidden_parameters.is_made_of_hidden(db, call, row):
+                if await hidden_parameters.may_derive_from_hidden(db, call, row):
                     text = f"the template of {row['name']} may be made of hidden parameters"
                     raise QueryFault("AccessDenied", text, 403)
             raw = row["wanted"]["template"]
@@ -477,7 +479,7 @@ class CloudFormation:
     async def validate(self, call: ApiRequest, params: Given) -> Given:
         """Handle ValidateTemplate."""
         template = self._request(params, None)["template"]
-        judged = await self._ask(call, "POST", "validate", {"template": template})
+        judged = await self._call_orchestration(call, "POST", "validate", {"template": template})
         # The response has no field for warnings, so they become errors.
         if warnings := judged.get("Warnings"):
             raise invalid(warnings[0])
@@ -545,14 +547,18 @@ class CloudFormation:
                 {**body, "stack_name": params["StackName"]},
                 call.identity.project_id,
             )
-            await self._ask(call, "POST", "stacks/preview", preview_body)
-            with_imports = await exports.known_to(self._service, project_id, definition)
+            await self._call_orchestration(call, "POST", "stacks/preview", preview_body)
+            with_imports = await exports.with_imports_and_region(
+                self._service, project_id, definition
+            )
             changes = await self._offload(
                 _first_changes, project_id, params["StackName"], with_imports
             )
         else:
             path = f"stacks/{row['id']}/{row['id']}/preview"
-            changes = view.changes((await self._ask(call, "PUT", path, body))["resource_changes"])
+            changes = view.changes(
+                (await self._call_orchestration(call, "PUT", path, body))["resource_changes"]
+            )
             if not changes and not await self._offload(_is_same, row, body):
                 changes = [{"Type": "Resource"}]  # Only the outputs change.
         about = {"kind": kind, "description": str(params.get("Description") or "")}
@@ -677,12 +683,12 @@ def _first_changes(project_id: str, name: str, definition: StackDefinition) -> l
     return view.changes(preview.changes(design, []))
 
 
-def _shown(row: Row, resource_rows: Sequence[Row], region: str) -> Given:
+def _describe_stack(row: Row, resource_rows: Sequence[Row], region: str) -> Given:
     """Return a stack's description, including its outputs."""
     design = designed(row)
     if design is None or row["deleted_us"]:
         return view.stack(row, region, design, {}, {})
-    design.know(resource_rows)
+    design.add_resource_data(resource_rows)
     outputs = {name: design.output(name) for name in design.template.outputs}
     exported = {
         name: str(design.value(output.export, name))

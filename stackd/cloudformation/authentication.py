@@ -19,7 +19,7 @@ from stackd.cloudformation.api import FORM_BYTES_MAX
 SignerOf = Callable[[str], Awaitable[tuple[str, Identity] | None]]
 
 
-def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authenticate:
+def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authenticate:
     """Return an authenticator that reads a request's parameters and identifies its sender.
 
     The body is not read if the access key is unknown.

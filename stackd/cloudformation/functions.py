@@ -61,10 +61,14 @@ def get_att(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(path, list) or len(path) < 2:
         raise TemplateFault("it needs a resource and one of its attributes", location)
     rest = [resolver.value(part, location) for part in path[1:]]
-    return UNKNOWN if UNKNOWN in rest else resolver.scope.attribute(str(path[0]), _whole(rest))
+    return (
+        UNKNOWN
+        if UNKNOWN in rest
+        else resolver.scope.attribute(str(path[0]), _join_attribute_path(rest))
+    )
 
 
-def _whole(path: Sequence[Any]) -> list[Any]:
+def _join_attribute_path(path: Sequence[Any]) -> list[Any]:
     """Join a path with dots, because `Outputs.Name` is a single attribute."""
     return [".".join(map(str, path))]
 

@@ -93,7 +93,7 @@ async def givers_of(service: Service, project_id: str, names: Collection[str]) -
         ]
 
 
-async def known_to(
+async def with_imports_and_region(
     service: Service, project_id: str, definition: StackDefinition
 ) -> StackDefinition:
     """Return the definition with the region and the exports available for import."""

@@ -77,7 +77,7 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
         await stacks.break_off(db, service, stack["id"])
     if stack["owner_id"] is not None:
         return
-    data = await abandon_adopt.told(db, await stacks.get(db, stack["id"]))
+    data = await abandon_adopt.export_stack(db, await stacks.get(db, stack["id"]))
     data |= {name: stack["wanted"].get(name, ()) for name in GIVEN}
     conditions = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
     changes = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
@@ -86,7 +86,7 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
 
 async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
     """Delete a snapshot with its images and backups. Raises Refused or Unavailable."""
-    for name, artifact in _held(row["data"].get("resources") or {}):
+    for name, artifact in _artifacts(row["data"].get("resources") or {}):
         task = ResourceContext(service, stack, {"name": name, "data": {}}, {})
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{artifact['path']}/{artifact['id']}")
@@ -104,9 +104,9 @@ async def end_restoration(db: Connection, stack_id: str) -> None:
             )
 
 
-def _held(resources: Row) -> Iterator[tuple[str, Row]]:
+def _artifacts(resources: Row) -> Iterator[tuple[str, Row]]:
     """Yield (resource name, image or backup) for these and all nested resources."""
     for name, resource in resources.items():
         if artifact := resource["resource_data"].get(HELD):
             yield name, artifact
-        yield from _held(resource.get("resources") or {})
+        yield from _artifacts(resource.get("resources") or {})

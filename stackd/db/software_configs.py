@@ -41,11 +41,11 @@ async def insert(db: Connection, row: Row) -> None:
     if len(row["config"]) > CONFIG_BYTES_MAX:
         text = f"The configuration is longer than {CONFIG_BYTES_MAX} characters."
         raise StackFault(403, "RequestLimitExceeded", text)
-    await check_room(db, TABLE, CONFIGS_MAX, project_id=row["project_id"])
+    await check_row_limit(db, TABLE, CONFIGS_MAX, project_id=row["project_id"])
     await rows.insert(db, TABLE, row)
 
 
-async def check_room(db: Connection, table: sa.Table, most: int, **same: str) -> None:
+async def check_row_limit(db: Connection, table: sa.Table, most: int, **same: str) -> None:
     """Raise Fault 403 if `most` rows with these column values already exist."""
     conditions = [table.c[name] == value for name, value in same.items()]
     if await rows.count(db, table, *conditions) >= most:
@@ -60,7 +60,7 @@ def time_text(time_us: int | None) -> str | None:
     return dt.datetime.fromtimestamp(time_us // 1_000_000, dt.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def shown(row: Row, *, brief: bool = False) -> Row:
+def render_config(row: Row, *, brief: bool = False) -> Row:
     """Return the API representation of a software config."""
     document = {name: row[name] for name in ("id", "name", "group")}
     document["creation_time"] = time_text(row["created_us"])

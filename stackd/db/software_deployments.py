@@ -35,7 +35,7 @@ def new_row(service: Service, project_id: str, **columns: Any) -> Row:
     }
 
 
-async def told_of(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
+async def agent_configs(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
     """Return the deployments' configs with input values, in the agent's format."""
     deployment_rows = list(deployment_rows)
     names = {row["config_id"] for row in deployment_rows}
@@ -46,7 +46,7 @@ async def told_of(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
     return [
         {
             **(
-                software_configs.shown(configs_by_id[row["config_id"]])
+                software_configs.render_config(configs_by_id[row["config_id"]])
                 if row["config_id"] in configs_by_id
                 else {}
             ),
@@ -82,7 +82,7 @@ def actions_of(source: Row) -> set[str]:
     """Return the actions that a component config handles, or none for other configs."""
     if source["group"] != COMPONENT or not source["structured"]:
         return set()
-    configs = software_configs.shown(source)["config"]["configs"]
+    configs = software_configs.render_config(source)["config"]["configs"]
     return {action for config in configs for action in config["actions"]}
 
 

@@ -150,7 +150,7 @@ async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
     return await rows.filter_in(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
 
 
-async def named(db: Connection, stack_id: str, *names: str) -> list[Row]:
+async def resources_by_name(db: Connection, stack_id: str, *names: str) -> list[Row]:
     """Return a stack's current resources with these names, oldest first."""
     columns = RESOURCES.c
     statement = RESOURCES.select().where(columns.stack_id == stack_id, columns.name.in_(names))
@@ -340,6 +340,6 @@ def outputs(row: Row, resource_rows: Iterable[Row]) -> Outputs:
 
 def outputs_of(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:
     """Evaluate the outputs of an already resolved template."""
-    design.know(resource_rows)
+    design.add_resource_data(resource_rows)
     values = {name: design.output(name) for name in design.template.outputs}
     return Outputs(values, design.failures)

@@ -117,7 +117,7 @@ class ConvergePass(ReconcilePass):
             if row["status"] == IN_PROGRESS and not await self._follow(row):
                 return
         resource_rows = [row for row in resource_rows if row["action"] != "GONE"]
-        if self._stack["action"] == DELETE or self._goes_back_to_nothing():
+        if self._stack["action"] == DELETE or self._is_create_rollback():
             if await self._remove(resource_rows):
                 await self._end_removal()
         else:
@@ -125,15 +125,15 @@ class ConvergePass(ReconcilePass):
 
     async def _follow(self, row: Row) -> bool:
         """Poll a resource. Return False if its deletion failed, which ends the pass."""
-        await self._see_after(row)
-        if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._is_late():
-            await self._settle(row, status=FAILED, reason="its removal does not end")
+        await self._poll_resource(row)
+        if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._timed_out():
+            await self._set_resource_status(row, status=FAILED, reason="its removal does not end")
         if row["action"] == DELETE and row["status"] == FAILED:
-            await self._conclude(FAILED, failure(DELETE, row, row["reason"]))
+            await self._set_stack_status(FAILED, failure(DELETE, row, row["reason"]))
             return False
         return True
 
-    def _goes_back_to_nothing(self) -> bool:
+    def _is_create_rollback(self) -> bool:
         return bool(self._stack["action"] == ROLLBACK and self._stack["former"] is None)
 
     # -- Create and update ------------------------------------------------------------------------
@@ -146,16 +146,16 @@ class ConvergePass(ReconcilePass):
             if row["replaced"]:
                 self._retired[row["name"]].append(row)
         failed = _failures(current.values(), revision)
-        if failed or self._is_late():
-            if self._is_late() or not any(_is_in_progress(row, 0) for row in resource_rows):
+        if failed or self._timed_out():
+            if self._timed_out() or not any(_is_in_progress(row, 0) for row in resource_rows):
                 await self._fail(failed)
             return
         settled = {name for name, row in current.items() if _is_converged(row, revision)}
-        design.know(current[name] for name in settled)
+        design.add_resource_data(current[name] for name in settled)
         if not design.resources.keys() <= settled:
             if not design.resources.keys() <= current.keys():
                 await self._check_size(design)
-            await self._in_waves(design, current, settled)
+            await self._start_ready_resources(design, current, settled)
             return
         dropped = [row for name, row in current.items() if name not in design.resources]
         if self._stack["owner_id"] is not None:
@@ -167,7 +167,7 @@ class ConvergePass(ReconcilePass):
                     await retirement.retire(db, dropped)
         elif not await self._clean_up(resource_rows, {row["name"] for row in dropped}):
             return
-        await self._tell_again(design, current)
+        await self._refresh_attributes(design, current)
         await self._complete(design)
 
     async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
@@ -208,7 +208,7 @@ class ConvergePass(ReconcilePass):
             row["action"] = "GONE"
         self._done |= cleanup.made_progress
         if cleanup.failure:
-            await self._conclude(FAILED, failure(UPDATE, row, cleanup.failure))
+            await self._set_stack_status(FAILED, failure(UPDATE, row, cleanup.failure))
         return not cleanup.failure
 
     async def commit(self, db: Connection, row: Row) -> None:
@@ -244,7 +244,7 @@ class ConvergePass(ReconcilePass):
         tree = sa.select(table.c.id).where(table.c.root_id == self._stack["root_id"])
         return RESOURCES.c.stack_id.in_(tree)
 
-    async def _in_waves(
+    async def _start_ready_resources(
         self, design: ResolvedTemplate, current: dict[str, Row], settled: set[str]
     ) -> None:
         """Start ready resources in batches, in dependency order.
@@ -266,17 +266,17 @@ class ConvergePass(ReconcilePass):
             for name in wave:
                 await self._begin(design, design.resources[name], current.get(name))
             async with self._service.database.read() as db:
-                begun = await stacks.named(db, self._stack["id"], *wave)
+                begun = await stacks.resources_by_name(db, self._stack["id"], *wave)
             for row in begun:
                 if row["status"] == IN_PROGRESS and row["revision"] == revision:
-                    await self._see_after(row)
+                    await self._poll_resource(row)
                 if _is_converged(row, revision):
                     current[row["name"]] = row
-                    design.know([row])
+                    design.add_resource_data([row])
                     order.done(row["name"])
-            if self._is_tired() or _failures(begun, revision):
+            if self._time_slice_expired() or _failures(begun, revision):
                 return
-            design.afresh(Expressions())
+            design.reset_budget(Expressions())
 
     def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
         """Return True if a group member must pause after its predecessors.
@@ -312,7 +312,7 @@ class ConvergePass(ReconcilePass):
                 raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
             await self._create_or_update(design, kind, fresh, row)
         except NotFound as error:
-            if row is None or not await self._has_gone(row):
+            if row is None or not await self._was_deleted_externally(row):
                 await self._refused(fresh, row, error.message)
         except Refused as error:
             await self._refused(fresh, row, design.without_hidden(error.message))
@@ -332,10 +332,10 @@ class ConvergePass(ReconcilePass):
         name, target, properties = fresh["name"], fresh["kind"], fresh["properties"]
         restored = design.restored(name)
         if row is None or row["physical_id"] is None:
-            if not await self._is_held("pre-create", fresh, row):
+            if not await self._is_paused_by_hook("pre-create", fresh, row):
                 await self._replace(design, kind, fresh, row)
             return
-        if _is_half_changed(row) and await self._has_gone(row):
+        if _is_half_changed(row) and await self._was_deleted_externally(row):
             return
         task = self._task(row)
         live = await drift(design, task, target)
@@ -345,7 +345,7 @@ class ConvergePass(ReconcilePass):
             compared = kind.rollback_properties(row["properties"], properties)
         is_same, changes = plan_update(row, target, compared, unchanged | live, restored)
         # The hook applies even if nothing changes.
-        if await self._is_held("pre-update", fresh, row):
+        if await self._is_paused_by_hook("pre-update", fresh, row):
             return
         if action := design.restricted(name, changes, is_same=is_same):
             reason = f"ResourceActionRestricted: {action} is restricted for resource."
@@ -380,9 +380,11 @@ class ConvergePass(ReconcilePass):
         restored = design.restored(fresh["name"])
         if await self._reinstate(fresh, row, restored):
             return
-        if row is None or await self._gives_room(row):
+        if row is None or await self._prepare_for_replace(row):
             fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
-            await self._create(kind, fresh, row, restore.made_of(restored, fresh["properties"]))
+            await self._create(
+                kind, fresh, row, restore.restore_properties(restored, fresh["properties"])
+            )
 
     async def _reinstate(
         self, fresh: Row, row: Row | None, restored: Row, *, exact: bool = False
@@ -400,9 +402,9 @@ class ConvergePass(ReconcilePass):
     async def _reclaim_ports(self, row: Row) -> bool:
         """Return True once the replacements of `row` have detached the ports that it released."""
         if reason := await retirement.health_problem(self._task(row)):
-            await self._settle(row, action=CHECK, status=FAILED, reason=reason)
+            await self._set_resource_status(row, action=CHECK, status=FAILED, reason=reason)
             return False
-        return all([await self._gives_room(other) for other in self._retired[row["name"]]])
+        return all([await self._prepare_for_replace(other) for other in self._retired[row["name"]]])
 
     async def _reject(self, row: Row, reason: str) -> None:
         """Fail the stack operation. As in Heat, the untouched resource keeps its status."""
@@ -416,9 +418,9 @@ class ConvergePass(ReconcilePass):
 
     def _has_hook(self, name: str, hook: str) -> bool:
         environment = stacks.load_definition(self._stack["wanted"]).environment
-        return hook in environment.said_of(name, "hooks")
+        return hook in environment.resource_setting(name, "hooks")
 
-    async def _is_held(self, hook: str, fresh: Row, row: Row | None) -> bool:
+    async def _is_paused_by_hook(self, hook: str, fresh: Row, row: Row | None) -> bool:
         """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
         hook_marker, data = [hook, self._stack["revision"]], {} if row is None else row["data"]
         if not self._has_hook(fresh["name"], hook) or data.get("cleared") == hook_marker:
@@ -437,14 +439,14 @@ class ConvergePass(ReconcilePass):
             self._done = True
         return True
 
-    async def _has_gone(self, row: Row) -> bool:
+    async def _was_deleted_externally(self, row: Row) -> bool:
         """Return True if a resource was deleted out of band, and mark it for replacement."""
         if not exists(row) and not _is_half_changed(row):
             return False
         try:
-            await kind_of(row["kind"], row["name"]).live(self._task(row))
+            await kind_of(row["kind"], row["name"]).live_properties(self._task(row))
         except NotFound as error:
-            await self._settle(row, action=CHECK, status=FAILED, reason=error.message)
+            await self._set_resource_status(row, action=CHECK, status=FAILED, reason=error.message)
             return True
         return False
 
@@ -472,7 +474,7 @@ class ConvergePass(ReconcilePass):
             "updated_us": now_us,
         }
 
-    async def _gives_room(self, row: Row) -> bool:
+    async def _prepare_for_replace(self, row: Row) -> bool:
         """Return True once `row` has released everything that its replacement needs.
 
         A server that detaches its ports reattaches them after a rollback. Any other resource is
@@ -483,7 +485,7 @@ class ConvergePass(ReconcilePass):
         kind = kind_of(row["kind"], row["name"])
         try:
             async with self.writing() as db:
-                if await kind.gives_room(self._task(row)):
+                if await kind.release_for_replacement(self._task(row)):
                     return True
                 if kind.reapplied:
                     data = (await self.current(db, row))["data"]
@@ -553,7 +555,7 @@ class ConvergePass(ReconcilePass):
             # A user without permission to delete the resource may not change its deletion policy.
             copied_columns -= {"deletion_policy"}
         columns = {name: fresh[name] for name in (*copied_columns, "properties")}
-        properties = restore.made_of(owed, fresh["properties"])
+        properties = restore.restore_properties(owed, fresh["properties"])
         is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         renamed, more = (
             {name: fresh[name] for name in ("kind", "type", "metadata")},
@@ -602,16 +604,18 @@ class ConvergePass(ReconcilePass):
 
     # -- Operations in progress -------------------------------------------------------------------
 
-    async def _see_after(self, row: Row) -> None:
+    async def _poll_resource(self, row: Row) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
         kind = kind_of(row["kind"], row["name"])
         task = self._task(row)
         try:
             if row["action"] == DELETE:
-                if await kind.is_gone(task) and not await self._is_held("post-delete", row, row):
+                if await kind.is_deleted(task) and not await self._is_paused_by_hook(
+                    "post-delete", row, row
+                ):
                     await self._forget(row)
                 return
-            if not await kind.is_ready(task):
+            if not await kind.check_create_complete(task):
                 return
             attributes = await kind.tell(task)
             reference, hook = (
@@ -628,13 +632,15 @@ class ConvergePass(ReconcilePass):
                         db, self._service, self._stack, {**row, "reason": _paused(hook)}
                     )
         except Refused as error:
-            await self._settle(row, status=FAILED, reason=error.message)
+            await self._set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
-            await self._settle(row, status=FAILED, reason="its properties are of no known form")
+            await self._set_resource_status(
+                row, status=FAILED, reason="its properties are of no known form"
+            )
 
     # -- Deletion ---------------------------------------------------------------------------------
 
@@ -651,11 +657,11 @@ class ConvergePass(ReconcilePass):
             # enforce the order.
             free = [row for row in leaving if not users[row["name"]]] or leaving
             wave = [row for row in free if row["id"] not in started]
-            if not wave or self._is_tired():
+            if not wave or self._time_slice_expired():
                 return False
             started.update(row["id"] for row in wave)
             for row in wave:
-                if not await self._let_go(row):
+                if not await self._start_delete(row):
                     return False
             for row in wave:
                 if _is_going(row) and not await self._follow(row):
@@ -665,7 +671,7 @@ class ConvergePass(ReconcilePass):
             leaving = [row for row in leaving if row["action"] != "GONE"]
         return True
 
-    async def _let_go(self, row: Row) -> bool:
+    async def _start_delete(self, row: Row) -> bool:
         """Start deleting a resource if possible. Return False if the pass must stop."""
         if row["action"] == CLEAN_UP:
             return await self._clean_up_nested(row)
@@ -673,7 +679,7 @@ class ConvergePass(ReconcilePass):
         try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
                 await self._forget(row, stays=row["physical_id"] is not None)
-            elif await self._is_held("pre-delete", row, row):
+            elif await self._is_paused_by_hook("pre-delete", row, row):
                 reason = "the hook pre-delete was not cleared in time"
             else:
                 await self._begin_removal(kind_of(row["kind"], row["name"]), row)
@@ -687,13 +693,13 @@ class ConvergePass(ReconcilePass):
             # After NeedsAdmin, the resource's health is unchanged.
             if not isinstance(error, NeedsAdmin):
                 failed = {"action": DELETE, "status": FAILED, "reason": error.message}
-                await self._settle(row, **failed, more={UNTOUCHED: not is_broken(row)})
+                await self._set_resource_status(row, **failed, more={UNTOUCHED: not is_broken(row)})
             reason = await self.offload(stacks.without_hidden, self._stack, error.message)
-            await self._conclude(FAILED, failure(DELETE, row, reason))
+            await self._set_stack_status(FAILED, failure(DELETE, row, reason))
             return False
-        if reason and self._is_late():
+        if reason and self._timed_out():
             reason = await self.offload(stacks.without_hidden, self._stack, reason)
-            await self._conclude(FAILED, failure(DELETE, row, reason))
+            await self._set_stack_status(FAILED, failure(DELETE, row, reason))
             return False
         return True
 
@@ -730,7 +736,7 @@ class ConvergePass(ReconcilePass):
                 await rows.update(db, RESOURCES, row["id"], {"data": data})
             row["data"], self._done = data, True
         try:
-            is_copied = await kind.has_acted(self._task(row), SNAPSHOT)
+            is_copied = await kind.check_action_complete(self._task(row), SNAPSHOT)
         except NotFound as error:
             raise Refused("Failed", f"its snapshot has gone: {error.message}") from None
         if not is_copied:
@@ -751,7 +757,7 @@ class ConvergePass(ReconcilePass):
 
     # -- Stack status -----------------------------------------------------------------------------
 
-    async def give_up(self, reason: str) -> None:
+    async def abort(self, reason: str) -> None:
         """Fail the operation, rolling back if that is enabled."""
         await self._fail([], reason)
 
@@ -768,15 +774,17 @@ class ConvergePass(ReconcilePass):
         goes_back = action in {CREATE, UPDATE} and not self._stack["disable_rollback"]
         goes_back = goes_back and not retirement.is_committed(self._stack)
         if not goes_back or self._stack["owner_id"] is not None:
-            await self._conclude(FAILED, failure_reason)
+            await self._set_stack_status(FAILED, failure_reason)
             return
         back = {} if self._stack["former"] is None else {"wanted": self._stack["former"]}
         back |= {"revision": self._stack["revision"] + 1, "begun_us": self._service.now_us()}
         async with self.writing() as db:
             await rollback.undo(db, self._stack["id"])
-            await self._conclude(IN_PROGRESS, failure_reason, action=ROLLBACK, **back)
+            await self._set_stack_status(IN_PROGRESS, failure_reason, action=ROLLBACK, **back)
 
-    async def _tell_again(self, design: ResolvedTemplate, current: Mapping[str, Row]) -> None:
+    async def _refresh_attributes(
+        self, design: ResolvedTemplate, current: Mapping[str, Row]
+    ) -> None:
         """Re-read the attributes that outputs use, now that all resources exist.
 
         For example, a server had no floating IP yet when it became ready.
@@ -793,7 +801,7 @@ class ConvergePass(ReconcilePass):
                 continue  # The outputs keep the attributes that were read earlier.
             except MALFORMED_VALUE_ERRORS as error:
                 reraise_programming_error(error)
-        design.know(current[name] for name in design.resources)
+        design.add_resource_data(current[name] for name in design.resources)
 
     async def _complete(self, design: ResolvedTemplate) -> None:
         """Publish the stack's exports and mark its operation as complete."""
@@ -806,13 +814,13 @@ class ConvergePass(ReconcilePass):
         except TemplateFault as error:
             export_error = error.message
         if export_error:
-            await self._conclude(FAILED, export_error)
+            await self._set_stack_status(FAILED, export_error)
         else:
             text = f"Stack {action} completed successfully"
             async with self.writing() as db:
                 if design.restoring:
                     await snapshots.end_restoration(db, self._stack["id"])
-                await self._conclude(COMPLETE, text)
+                await self._set_stack_status(COMPLETE, text)
 
     async def _end_removal(self) -> None:
         """Finish the deletion or rollback of a stack that has no resources left."""
@@ -830,7 +838,7 @@ class ConvergePass(ReconcilePass):
                 "former": None,
             }
         text = f"Stack {self._stack['action']} completed successfully"
-        await self._conclude(COMPLETE, text, **gone)
+        await self._set_stack_status(COMPLETE, text, **gone)
 
     async def _remove_snapshots(self) -> bool:
         """Delete the stack's snapshots and return True once they are all gone."""
@@ -843,8 +851,8 @@ class ConvergePass(ReconcilePass):
                     if row is not None:
                         await snapshots.remove(db, self._service, self._stack, row)
         except (Refused, Unavailable) as error:  # A snapshot may still be in progress.
-            if self._is_late():
-                await self._conclude(FAILED, f"A snapshot stays: {error.message}")
+            if self._timed_out():
+                await self._set_stack_status(FAILED, f"A snapshot stays: {error.message}")
             return False
         return True
 
@@ -886,7 +894,7 @@ class NestedCleanup(ConvergePass):
         """Return True if the root stack is rolling back and must not delete `row`."""
         return self._parent.survives_rollback(row)
 
-    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         del status, columns  # A cleanup concludes only by failing, and its parent reports that.
         self.failure = reason
 

@@ -55,25 +55,25 @@ class ReconcilePass:
             roles = await self._service.roles_of(db, *owner)
         try:
             if not roles:
-                await self._conclude(FAILED, OWNER_HAS_NO_ROLE)
+                await self._set_stack_status(FAILED, OWNER_HAS_NO_ROLE)
                 return self._done
             try:
                 await self.act(resource_rows)
             # An older release may have accepted this template.
             except TemplateFault as error:
                 secrets = self._stack["wanted"].get("secrets") or ()
-                await self.give_up(without_secrets(error.message, secrets))
+                await self.abort(without_secrets(error.message, secrets))
             except MALFORMED_VALUE_ERRORS as error:
                 reraise_programming_error(error)
                 log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
-                await self.give_up(f"its template cannot be worked with ({type(error).__name__})")
+                await self.abort(f"its template cannot be worked with ({type(error).__name__})")
         except Superseded:
             return True
         return self._done
 
-    async def give_up(self, reason: str) -> None:
+    async def abort(self, reason: str) -> None:
         """Fail the stack, because no later pass could make progress."""
-        await self._conclude(FAILED, reason)
+        await self._set_stack_status(FAILED, reason)
 
     async def act(self, resource_rows: list[Row]) -> None:
         """Perform all work that is possible now on these resources. Raises Superseded."""
@@ -110,15 +110,15 @@ class ReconcilePass:
     def _task(self, row: Row) -> ResourceContext:
         return ResourceContext(self._service, self._stack, row, row["properties"])
 
-    def _is_tired(self) -> bool:
+    def _time_slice_expired(self) -> bool:
         """Return True if this pass has made progress and used its time slice."""
         return self._done and self._service.now_us() > self._until_us
 
-    def _is_late(self) -> bool:
+    def _timed_out(self) -> bool:
         minutes = self._stack["timeout_min"] or TIMEOUT_MIN
         return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
 
-    async def _settle(self, row: Row, **columns: Any) -> None:
+    async def _set_resource_status(self, row: Row, **columns: Any) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
             columns["reason"] = await self.offload(
@@ -139,7 +139,7 @@ class ReconcilePass:
         await stacks.note(db, self._service, self._stack, row)
         self._done = True
 
-    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """Set the stack's status and reason at the end of an operation."""
         async with self.writing() as db:
             await stacks.change(

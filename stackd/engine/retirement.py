@@ -43,7 +43,7 @@ async def health_problem(task: ResourceContext) -> str:
         if isinstance(kind, ApiKind):
             await kind.check(task)
         else:
-            await kind.live(task)
+            await kind.live_properties(task)
     except NeedsAdmin:
         raise
     except Refused as error:

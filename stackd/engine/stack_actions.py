@@ -57,9 +57,9 @@ class StackActionPass(ReconcilePass):
                     await self._see_after(row)
                 if row["revision"] == revision and row["status"] != IN_PROGRESS:
                     waiting.remove(row["name"])
-            if self._is_tired():
+            if self._time_slice_expired():
                 break
-        if waiting and not self._is_late():
+        if waiting and not self._timed_out():
             return
         # A resource that was skipped is unhealthy, is missing from the snapshot, and may still be
         # running or suspended.
@@ -76,16 +76,16 @@ class StackActionPass(ReconcilePass):
             )
         elif waiting:  # These resources were never reached.
             status, reason = FAILED, f"{action.title()} timed out"
-        await self._conclude(status, reason)
+        await self._set_stack_status(status, reason)
 
-    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+    async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """End the stack action and its snapshot, on both success and failure."""
         async with self.writing() as db:
             if self._stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self._service, self._stack, status, reason)
             elif status == FAILED:
                 await stacks.break_off(db, self._service, self._stack["id"])
-            await super()._conclude(status, reason, **columns)
+            await super()._set_stack_status(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
         columns: Row = {"action": self._stack["action"], "status": IN_PROGRESS}
@@ -105,21 +105,25 @@ class StackActionPass(ReconcilePass):
             # Marking it as failed for lack of rights would cause a replacement.
             is_known = not isinstance(error, NeedsAdmin)
             columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
-            await self._settle(row, **columns)
+            await self._set_resource_status(row, **columns)
 
     async def _see_after(self, row: Row) -> None:
         try:
-            if await kind_of(row["kind"], row["name"]).has_acted(self._task(row), row["action"]):
+            if await kind_of(row["kind"], row["name"]).check_action_complete(
+                self._task(row), row["action"]
+            ):
                 well = {"marked": False} if row["data"].get("marked") else None
-                await self._settle(row, status=COMPLETE, more=well)
+                await self._set_resource_status(row, status=COMPLETE, more=well)
         except Refused as error:
-            await self._settle(row, status=FAILED, reason=error.message)
+            await self._set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
-            await self._settle(row, status=FAILED, reason="its properties are of no known form")
+            await self._set_resource_status(
+                row, status=FAILED, reason="its properties are of no known form"
+            )
 
 
 def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
@@ -143,7 +147,7 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
     row = task.row
     is_asked = design.converges and exists(row) and not is_broken(row)
     is_asked = is_asked and is_same_type(row["kind"], target)
-    return await kind_of(target, row["name"]).live(task) if is_asked else {}
+    return await kind_of(target, row["name"]).live_properties(task) if is_asked else {}
 
 
 def exists(row: Row) -> bool:

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from stackd.db.stacks import RESUME, SUSPEND
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType, not_built
-from stackd.resources.rest_resource import ApiKind, told
+from stackd.resources.rest_resource import ApiKind, service_attributes
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
 URLS = Property("list", change=IN_PLACE, description="addresses that are told of the state")
@@ -43,7 +43,7 @@ class Alarm(ApiKind):
     singular = "alarm"
     kind: ClassVar[str]
     rule: ClassVar[Mapping[str, Property]]
-    attributes: ClassVar = told("state", "state_reason", "show")
+    attributes: ClassVar = service_attributes("state", "state_reason", "show")
 
     def ruled(self, values: Mapping[str, Any]) -> Any:
         """Build the alarm's rule from its properties."""
@@ -53,7 +53,12 @@ class Alarm(ApiKind):
         """Build the complete request body for the alarm."""
         common = {name: properties[name] for name in COMMON if properties.get(name) is not None}
         rule = self.ruled(properties)
-        return {**common, "name": task.own_name(), "type": self.kind, f"{self.kind}_rule": rule}
+        return {
+            **common,
+            "name": task.generated_name(),
+            "type": self.kind,
+            f"{self.kind}_rule": rule,
+        }
 
     async def create(self, task: ResourceContext) -> str:
         alarm = await self.ask(task, "POST", self.path, await self.body(task, task.properties))
@@ -64,7 +69,7 @@ class Alarm(ApiKind):
         alarm: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}")
         return alarm
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
         alarm = await self.seen(task)
         now = {**alarm[f"{self.kind}_rule"], **alarm}
@@ -101,9 +106,9 @@ class Composite(Alarm):
     rule: ClassVar = {"composite_rule": Property("map", required=True, change=IN_PLACE)}
     properties: ClassVar = {**rule, **COMMON}
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring both `operator` and `rules`."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         rule = validated["composite_rule"]
         if isinstance(rule, dict) and rule.keys() != {"operator", "rules"}:
             raise TemplateFault("it takes an operator and rules", f"{location}.composite_rule")
@@ -114,7 +119,7 @@ class Composite(Alarm):
         rule = values["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the current property values, with the rule in the template's format."""
         alarm = await self.seen(task)
         operator, rules = next(iter(alarm["composite_rule"].items()))

@@ -32,7 +32,7 @@ def tags_of(values: Mapping[str, Any]) -> dict[str, str]:
     return tags
 
 
-def named(values: Mapping[str, Any]) -> dict[str, Any]:
+def name_and_tags(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the native `tags` as `key=value` strings, and `name` from the Name tag."""
     tags = tags_of(values)
     fields: dict[str, Any] = {"tags": [f"{name}={value}" for name, value in tags.items()]}
@@ -52,7 +52,7 @@ def parts(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str
     return value
 
 
-async def made(task: ResourceContext, physical_id: str, kind: str) -> Row:
+async def find_stack_resource(task: ResourceContext, physical_id: str, kind: str) -> Row:
     """Return the project's stack resource with this physical ID and type.
 
     Raises:
@@ -79,17 +79,17 @@ class Translated(ResourceType):
         raise NotImplementedError
 
     def _native(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        return self.native.checked(self.translated(values), "Properties")
+        return self.native.validate_properties(self.translated(values), "Properties")
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and, once all are known, their native translation."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         if not has_unknown(validated):
             self._native(validated)
         return validated
 
-    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        return self.native.can_be_copied(properties)
+    def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
+        return self.native.supports_snapshot(properties)
 
     def inside(self, task: ResourceContext) -> ResourceContext:
         """Return a context with the native properties, sharing the same resource data."""
@@ -105,16 +105,16 @@ class Translated(ResourceType):
     async def adopt(self, task: ResourceContext) -> str:
         return await self.native.adopt(self.inside(task))
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Verify that the resource exists.
 
         No live properties are returned, because the native ones have different names.
         """
-        await self.native.live(self.inside(task))
+        await self.native.live_properties(self.inside(task))
         return {}
 
-    async def is_ready(self, task: ResourceContext) -> bool:
-        return await self.native.is_ready(self.inside(task))
+    async def check_create_complete(self, task: ResourceContext) -> bool:
+        return await self.native.check_create_complete(self.inside(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         del changed
@@ -122,20 +122,20 @@ class Translated(ResourceType):
         how = self.native.change(self._native(task.row["properties"]), after.properties)
         await self.native.update(after, {name: after.properties.get(name) for name in how})
 
-    async def gives_room(self, task: ResourceContext) -> bool:
-        return await self.native.gives_room(self.inside(task))
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
+        return await self.native.release_for_replacement(self.inside(task))
 
     async def remove(self, task: ResourceContext) -> None:
         await self.native.remove(self.inside(task))
 
-    async def is_gone(self, task: ResourceContext) -> bool:
-        return await self.native.is_gone(self.inside(task))
+    async def is_deleted(self, task: ResourceContext) -> bool:
+        return await self.native.is_deleted(self.inside(task))
 
     async def act(self, task: ResourceContext, action: str) -> None:
         await self.native.act(self.inside(task), action)
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
-        return await self.native.has_acted(self.inside(task), action)
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+        return await self.native.check_action_complete(self.inside(task), action)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the AWS attributes, derived from the native type's attributes."""

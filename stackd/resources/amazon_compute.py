@@ -11,7 +11,14 @@ from core.errors import Conflict, NotFound, Refused
 from stackd.db.stacks import FAILED
 from stackd.fault import TemplateFault
 from stackd.resources import instance_updates, volume
-from stackd.resources.amazon import TAGS, Translated, made, named, parts, tags_of
+from stackd.resources.amazon import (
+    TAGS,
+    Translated,
+    find_stack_resource,
+    name_and_tags,
+    parts,
+    tags_of,
+)
 from stackd.resources.amazon_network import SUBNET, default_network, network_of, outer_network
 from stackd.resources.base import (
     IN_PLACE,
@@ -101,9 +108,9 @@ class Instance(ResourceType):
     reapplied: ClassVar[tuple[str, ...]] = ("NetworkInterfaces",)
     _server = Server()
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, rejecting unsupported disk and network settings."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         # Heat templates list only interface IDs.
         if isinstance(interfaces := validated["NetworkInterfaces"], list):
             validated["NetworkInterfaces"] = [
@@ -139,11 +146,11 @@ class Instance(ResourceType):
 
     async def adopt(self, task: ResourceContext) -> str:
         """Adopt an existing server. Heat's data does not list ports or addresses."""
-        await self.live(task)
+        await self.live_properties(task)
         task.data |= {name: task.data.get(name, []) for name in ("ports", "addresses")}
         return task.id
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Verify that the server exists. Raises NotFound."""
         await self._server.seen(task)
         return {}
@@ -154,7 +161,7 @@ class Instance(ResourceType):
         flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
         image = await volume.image(task, values["ImageId"])
         server: dict[str, Any] = {
-            "name": tags_of(values).get("Name") or task.own_name(),
+            "name": tags_of(values).get("Name") or task.generated_name(),
             "flavorRef": fitting(flavors, values["InstanceType"]),
             "imageRef": image,
             "metadata": {name: str(value) for name, value in tags_of(values).items()},
@@ -192,7 +199,7 @@ class Instance(ResourceType):
         if interface.get("PrivateIpAddress"):
             address["ip_address"] = interface["PrivateIpAddress"]
         port: dict[str, Any] = {"network_id": await network_of(task, subnet)}
-        port |= {"fixed_ips": [address], "name": task.own_name()}
+        port |= {"fixed_ips": [address], "name": task.generated_name()}
         if interface.get("GroupSet"):
             port["security_groups"] = [await group(task, name) for name in interface["GroupSet"]]
         port_id = (await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
@@ -200,19 +207,23 @@ class Instance(ResourceType):
         public = interface.get("AssociatePublicIpAddress")
         if public is None:
             with contextlib.suppress(NotFound):
-                public = (await made(task, subnet, SUBNET))["properties"]["MapPublicIpOnLaunch"]
+                public = (await find_stack_resource(task, subnet, SUBNET))["properties"][
+                    "MapPublicIpOnLaunch"
+                ]
         if public in {True, "true"}:
             body = {"floating_network_id": await outer_network(task), "port_id": port_id}
             response = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
             task.data["addresses"].append(response["floatingip"]["id"])
         return {"port": port_id}
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the server is running with the requested interfaces and volumes."""
-        return await self._server.is_ready(task) and await instance_updates.sync_volumes(task)
+        return await self._server.check_create_complete(
+            task
+        ) and await instance_updates.sync_volumes(task)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Start the in-place update. `is_ready` attaches and detaches interfaces and volumes."""
+        """Start the in-place update. `check_create_complete` attaches and detaches interfaces and volumes."""
         path, properties = f"{BASE}/servers/{task.id}", task.properties
         if task.row["status"] != FAILED:  # A failed update is resumed from its plan.
             task.data.pop("interfaces", None)
@@ -270,7 +281,7 @@ class Instance(ResourceType):
         unmanaged = [nic["port_id"] for nic in attached if nic["port_id"] not in managed]
         task.data["interfaces"] = ports + unmanaged
 
-    async def gives_room(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
         """Release the ports and fixed IPs named in the template, for a replacement."""
         values = task.properties
         interfaces = _interfaces(values)
@@ -287,30 +298,30 @@ class Instance(ResourceType):
             with contextlib.suppress(Conflict):  # The server is busy.
                 await task.ask("DELETE", f"{path}/{attached[0]}")
             return False
-        await self._let_go(
+        await self._delete_ports(
             task, [port_id for port_id in task.data["ports"] if port_id in exclusive_ports]
         )
         return True
 
     async def remove(self, task: ResourceContext) -> None:
-        """Delete the server. `is_gone` deletes its ports and floating IPs afterwards."""
+        """Delete the server. `is_deleted` deletes its ports and floating IPs afterwards."""
         try:
             await task.ask("DELETE", f"{BASE}/servers/{task.id}")
         except NotFound:
             if not task.data["ports"]:
                 raise
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the server is gone, then delete its floating IPs and ports."""
-        if not await self._server.is_gone(task):
+        if not await self._server.is_deleted(task):
             return False
         for floating_ip_id in task.data["addresses"]:
             with contextlib.suppress(NotFound):
                 await task.ask("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
-        await self._let_go(task, task.data["ports"])
+        await self._delete_ports(task, task.data["ports"])
         return True
 
-    async def _let_go(self, task: ResourceContext, ports: Sequence[str]) -> None:
+    async def _delete_ports(self, task: ResourceContext, ports: Sequence[str]) -> None:
         for port_id in ports:
             with contextlib.suppress(NotFound):
                 await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
@@ -457,7 +468,7 @@ class Volume(Translated):
         }
         if values["VolumeType"] and values["VolumeType"] not in OUR_OWN:
             native_properties["volume_type"] = values["VolumeType"]
-        name = named(values).get("name")
+        name = name_and_tags(values).get("name")
         return native_properties | ({"name": name} if name else {})
 
     def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:

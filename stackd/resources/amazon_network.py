@@ -22,7 +22,7 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources import network
-from stackd.resources.amazon import TAGS, Translated, made, named, parts
+from stackd.resources.amazon import TAGS, Translated, find_stack_resource, name_and_tags, parts
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -58,7 +58,7 @@ class Vpc(ResourceType):
 
     async def create(self, task: ResourceContext) -> str:
         """Create the network and the router that its subnets will share."""
-        about = {"name": task.own_name(), **named(task.properties)}
+        about = {"name": task.generated_name(), **name_and_tags(task.properties)}
         tags, created_ids = about.pop("tags"), {}
         for resource_type in ("network", "router"):
             done = await task.ask("POST", f"{BASE}/{resource_type}s", {resource_type: about})
@@ -75,7 +75,7 @@ class Vpc(ResourceType):
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the network's tags."""
         if "Tags" in changed:
-            tags = {"tags": named(task.properties)["tags"]}
+            tags = {"tags": name_and_tags(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/networks/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
@@ -97,7 +97,7 @@ class Vpc(ResourceType):
 
 async def router_of(task: ResourceContext, vpc: str) -> str:
     """Return the ID of a VPC's router. Raises NotFound."""
-    return str((await made(task, vpc, VPC))["data"]["router"])
+    return str((await find_stack_resource(task, vpc, VPC))["data"]["router"])
 
 
 class Subnet(ResourceType):
@@ -115,7 +115,7 @@ class Subnet(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Create the subnet in the VPC's network and add a router interface."""
         values = task.properties
-        about = {"name": task.own_name(), **named(values)}
+        about = {"name": task.generated_name(), **name_and_tags(values)}
         tags = about.pop("tags")
         router = await router_of(task, values["VpcId"])
         about |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
@@ -130,7 +130,7 @@ class Subnet(ResourceType):
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the subnet's tags."""
         if "Tags" in changed:
-            tags = {"tags": named(task.properties)["tags"]}
+            tags = {"tags": name_and_tags(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
@@ -176,7 +176,7 @@ class VpcGatewayAttachment(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Set the external gateway of the VPC's router."""
         values = task.properties
-        await made(task, values["InternetGatewayId"], GATEWAY)
+        await find_stack_resource(task, values["InternetGatewayId"], GATEWAY)
         router = await router_of(task, values["VpcId"])
         gateway = {"external_gateway_info": {"network_id": await outer_network(task)}}
         await task.ask("PUT", f"{BASE}/routers/{router}", {"router": gateway})
@@ -186,7 +186,7 @@ class VpcGatewayAttachment(ResourceType):
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Verify the new gateway. All gateways lead to the same external network."""
         del changed
-        await made(task, task.properties["InternetGatewayId"], GATEWAY)
+        await find_stack_resource(task, task.properties["InternetGatewayId"], GATEWAY)
 
     async def remove(self, task: ResourceContext) -> None:
         """Clear the router's external gateway, which no floating IP may still use."""
@@ -266,8 +266,8 @@ class SubnetRouteTableAssociation(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Check that the subnet and the route table belong to the same VPC."""
         values = task.properties
-        subnet = await made(task, values["SubnetId"], SUBNET)
-        table = await made(task, values["RouteTableId"], TABLE)
+        subnet = await find_stack_resource(task, values["SubnetId"], SUBNET)
+        table = await find_stack_resource(task, values["RouteTableId"], TABLE)
         if subnet["data"]["router"] != table["data"]["router"]:
             raise Refused("OtherVpc", "the route table and the subnet are of different VPCs")
         return str(task.row["id"])
@@ -289,9 +289,9 @@ class Route(ResourceType):
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring exactly one route target."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         ways = ("GatewayId", "InstanceId", "NetworkInterfaceId")
         if sum(validated[name] is not None for name in ways) != 1:
             raise TemplateFault(f"it needs one of {', '.join(ways)}", location)
@@ -300,9 +300,9 @@ class Route(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Add an extra route to the router. A route to the internet gateway needs none."""
         values = task.properties
-        router = (await made(task, values["RouteTableId"], TABLE))["data"]["router"]
+        router = (await find_stack_resource(task, values["RouteTableId"], TABLE))["data"]["router"]
         if values["GatewayId"]:
-            await made(task, values["GatewayId"], GATEWAY)
+            await find_stack_resource(task, values["GatewayId"], GATEWAY)
             if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
                 text = "a gateway leads everywhere: its DestinationCidrBlock is 0.0.0.0/0"
                 raise Refused("NotSupported", text)
@@ -401,7 +401,7 @@ class SecurityGroup(Translated):
                 if other := rule.pop("remote_group", None):
                     rule |= {"remote_mode": "remote_group_id", "remote_group_id": other}
                 rules.append(rule)
-        called = values["GroupName"] or named(values).get("name")
+        called = values["GroupName"] or name_and_tags(values).get("name")
         native_properties = {"description": values["GroupDescription"], "rules": rules}
         return native_properties | ({"name": called} if called else {})
 
@@ -464,7 +464,11 @@ class NetworkInterface(Translated):
         address = {"subnet": values["SubnetId"]}
         if values["PrivateIpAddress"]:
             address["ip_address"] = values["PrivateIpAddress"]
-        native_properties: dict[str, Any] = {"network": "", "fixed_ips": [address], **named(values)}
+        native_properties: dict[str, Any] = {
+            "network": "",
+            "fixed_ips": [address],
+            **name_and_tags(values),
+        }
         if values["GroupSet"] is not None:
             native_properties["security_groups"] = values["GroupSet"]
         if values["Description"]:
@@ -511,7 +515,7 @@ class Eip(ResourceType):
             body = {"floatingip": {"port_id": port}}
             await task.ask("PUT", f"{BASE}/floatingips/{task.id}", body)
         if "Tags" in changed:
-            tags = {"tags": named(task.properties)["tags"]}
+            tags = {"tags": name_and_tags(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from stackd.db import stacks
-from stackd.resources.amazon import TAGS, made, parts
+from stackd.resources.amazon import TAGS, find_stack_resource, parts
 from stackd.resources.amazon_compute import Instance
 from stackd.resources.base import (
     IN_PLACE,
@@ -71,9 +71,9 @@ class Member(Instance):
     }
     reapplied = ()
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate only the properties that the group supplies."""
-        return ResourceType.checked(self, values, location)
+        return ResourceType.validate_properties(self, values, location)
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviour of each changed property.
@@ -93,7 +93,7 @@ class Member(Instance):
     async def create(self, task: ResourceContext) -> str:
         """Create the instance from its launch configuration."""
         values = task.properties
-        configuration = await made(task, values["LaunchConfigurationName"], LAUNCH)
+        configuration = await find_stack_resource(task, values["LaunchConfigurationName"], LAUNCH)
         task.row = {**task.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
         instance_properties: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
@@ -111,10 +111,10 @@ class Member(Instance):
             instance_properties["NetworkInterfaces"] = [interface]
         else:
             instance_properties["SecurityGroups"] = launch["SecurityGroups"]
-        task.properties = Instance().checked(instance_properties, "Properties")
+        task.properties = Instance().validate_properties(instance_properties, "Properties")
         return await super().create(task)
 
-    async def gives_room(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
         """Return True, because a member holds no ports or addresses from its template."""
         del task
         return True
@@ -133,7 +133,9 @@ class Instances(AutoScalingGroup):
         if member_type is None:
             rolling = {"RollingUpdate": True} if ROLLING in self.policy(task) else {}
             return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
-        configuration = await made(task, properties["LaunchConfigurationName"], LAUNCH)
+        configuration = await find_stack_resource(
+            task, properties["LaunchConfigurationName"], LAUNCH
+        )
         launch = {**configuration["properties"], "Tags": properties["Tags"]}
         if subnets := properties.get("SubnetIds"):
             launch["SubnetId"] = subnets[0]  # Heat also uses only the first subnet.
@@ -173,7 +175,9 @@ class Instances(AutoScalingGroup):
 def _mapped_member_type(task: ResourceContext) -> str | None:
     """Return the member type if the resource registry overrides it, otherwise None."""
     environment = stacks.load_definition(task.stack["wanted"]).environment
-    nested = Environment(resource_registry=environment.within(task.row["name"], task.row["kind"]))
+    nested = Environment(
+        resource_registry=environment.for_nested_stack(task.row["name"], task.row["kind"])
+    )
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:
             return name
@@ -203,7 +207,7 @@ class Group(Instances):
     }
     attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling group's.
 
         Tags without PropagateAtLaunch, as in Heat templates, are propagated to instances.
@@ -232,7 +236,7 @@ class Group(Instances):
             "cooldown": validated["Cooldown"],
             "resource": {"type": MEMBER, "properties": member},
         }
-        return super().checked(native, location)
+        return super().validate_properties(native, location)
 
 
 class InstanceGroup(Instances):
@@ -246,13 +250,13 @@ class InstanceGroup(Instances):
         **not_built("LoadBalancerNames"),
     }
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a fixed-size scaling group's."""
         validated = self.taken(self.words, values, location)
         member = {"LaunchConfigurationName": validated["LaunchConfigurationName"]}
         native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), validated["Size"])
         native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": validated["Tags"]}}
-        return super().checked(native, location)
+        return super().validate_properties(native, location)
 
 
 class Policy(ScalingPolicy):
@@ -268,7 +272,7 @@ class Policy(ScalingPolicy):
     }
     attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling policy's."""
         validated = self.taken(self.words, values, location)
         native = {
@@ -281,7 +285,7 @@ class Policy(ScalingPolicy):
             or validated["MinAdjustmentStep"],
             "cooldown": validated["Cooldown"],
         }
-        return super().checked(native, location)
+        return super().validate_properties(native, location)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the policy's signal URL as `AlarmUrl`."""

@@ -22,7 +22,7 @@ from stackd.resources.base import (
 NAME_CHARS_MAX = 64
 
 
-async def _ask(task: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
+async def _call_iam(task: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
     """Call an IAM action. Raises NeedsAdmin, NotFound or Refused."""
     await task.check_admins()
     return await task.service.iam(
@@ -37,13 +37,13 @@ class IamKind(ResourceType):
 
     async def adopt(self, task: ResourceContext) -> str:
         """Adopt the resource after verifying that it exists."""
-        await self.live(task)
+        await self.live_properties(task)
         return task.id
 
     async def act(self, task: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource exists."""
         if action == CHECK:
-            await self.live(task)
+            await self.live_properties(task)
 
 
 class User(IamKind):
@@ -58,25 +58,25 @@ class User(IamKind):
 
     async def create(self, task: ResourceContext) -> str:
         """Create a user without any permissions."""
-        generated_name = task.own_name().encode("ascii", "ignore").decode().replace(" ", "")
+        generated_name = task.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
         name = task.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
-        await _ask(task, "CreateUser", UserName=name, Path=task.properties["Path"])
+        await _call_iam(task, "CreateUser", UserName=name, Path=task.properties["Path"])
         return str(name)
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
-        return {"Path": (await _ask(task, "GetUser", UserName=task.id))["User"]["Path"]}
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+        return {"Path": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Path"]}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the user's path."""
         del changed
-        await _ask(task, "UpdateUser", UserName=task.id, NewPath=task.properties["Path"])
+        await _call_iam(task, "UpdateUser", UserName=task.id, NewPath=task.properties["Path"])
 
     async def remove(self, task: ResourceContext) -> None:
         """Delete the user. This fails if keys or policies were added outside the stack."""
-        await _ask(task, "DeleteUser", UserName=task.id)
+        await _call_iam(task, "DeleteUser", UserName=task.id)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
-        return {"Arn": (await _ask(task, "GetUser", UserName=task.id))["User"]["Arn"]}
+        return {"Arn": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Arn"]}
 
 
 class AccessKey(IamKind):
@@ -92,17 +92,17 @@ class AccessKey(IamKind):
     async def create(self, task: ResourceContext) -> str:
         """Create the key and store its secret, which IAM returns only once."""
         user = task.properties["UserName"]
-        access_key = (await _ask(task, "CreateAccessKey", UserName=user))["AccessKey"]
+        access_key = (await _call_iam(task, "CreateAccessKey", UserName=user))["AccessKey"]
         task.data["key"] = access_key["SecretAccessKey"]
         await self._set(task, access_key["AccessKeyId"])
         return str(access_key["AccessKeyId"])
 
     async def _set(self, task: ResourceContext, key: str) -> None:
         parameters = {name: task.properties[name] for name in ("UserName", "Status")}
-        await _ask(task, "UpdateAccessKey", AccessKeyId=key, **parameters)
+        await _call_iam(task, "UpdateAccessKey", AccessKeyId=key, **parameters)
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
-        response = await _ask(task, "ListAccessKeys", UserName=task.properties["UserName"])
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+        response = await _call_iam(task, "ListAccessKeys", UserName=task.properties["UserName"])
         for key_metadata in response["AccessKeyMetadata"]:
             if key_metadata["AccessKeyId"] == task.id:
                 return {"Status": key_metadata["Status"]}
@@ -114,7 +114,7 @@ class AccessKey(IamKind):
         await self._set(task, task.id)
 
     async def remove(self, task: ResourceContext) -> None:
-        await _ask(
+        await _call_iam(
             task, "DeleteAccessKey", UserName=task.properties["UserName"], AccessKeyId=task.id
         )
 

@@ -2,7 +2,7 @@
 
 Every lifecycle method must be safe to repeat after any failure. `create` and `update` run inside
 the transaction that stores their result, so they may only make requests that the database can
-serve. `is_ready` polls any slower work.
+serve. `check_create_complete` polls any slower work.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class ResourceContext:
         """Physical ID of the resource."""
         return str(self.row["physical_id"])
 
-    def own_name(self) -> str:
+    def generated_name(self) -> str:
         """Return the generated name to use if the template gives none."""
         return physical_resource_name(self.stack["name"], self.row)
 
@@ -242,11 +242,11 @@ class ResourceType:
         False  # While not ready, the resource only waits, so an update interrupts no work.
     )
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
-    # Properties to apply again if the resource returns to service after `gives_room` detached
+    # Properties to apply again if the resource returns to service after `release_for_replacement` detached
     # something from it. If empty, such a resource cannot return and is created again.
     reapplied: ClassVar[tuple[str, ...]] = ()
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate and coerce the properties and add defaults. Raises TemplateFault."""
         return self.taken(self.properties, values, location)
 
@@ -291,7 +291,7 @@ class ResourceType:
             return IN_PLACE
         return self.properties[name].change or UNSUPPORTED
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Predict the attributes after an in-place update of the `changed` properties.
@@ -301,7 +301,7 @@ class ResourceType:
         del after
         return current_attributes | dict.fromkeys(current_attributes.keys() & changed, UNKNOWN)
 
-    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+    def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True if SNAPSHOT saves all data, allowing the Snapshot deletion policy."""
         del properties
         return False
@@ -316,7 +316,7 @@ class ResourceType:
 
     async def create(self, task: ResourceContext) -> str:
         """Start creating the resource and return its physical ID."""
-        return task.own_name()
+        return task.generated_name()
 
     async def adopt(self, task: ResourceContext) -> str:
         """Adopt an abandoned resource with its data and return its physical ID.
@@ -326,12 +326,12 @@ class ResourceType:
         """
         return task.id
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the resource is ready. Raises Refused if it never will be."""
         del task
         return True
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the resource's current properties, as far as they can be read.
 
         Raises:
@@ -343,7 +343,7 @@ class ResourceType:
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start updating the resource in place."""
 
-    async def gives_room(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
         """Return True if the resource holds nothing that its replacement needs.
 
         Otherwise, start releasing those things and return False.
@@ -362,7 +362,7 @@ class ResourceType:
             Conflict: The resource is still in use.
         """
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the deletion is complete."""
         del task
         return True
@@ -374,12 +374,12 @@ class ResourceType:
             Refused: The resource is unhealthy, or the action is impossible.
         """
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the action is complete. Raises Refused if it failed."""
         del task, action
         return True
 
-    def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Return the resource's data after a signal, and the reason for its event.
 
         Raises:
@@ -397,7 +397,7 @@ class ResourceType:
         del db, task
         raise NotFound("NotFound", "there is nothing to read")
 
-    async def follow(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
         """Act on a signal, in the transaction that records it."""
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:

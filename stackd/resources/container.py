@@ -58,9 +58,9 @@ class Container(ResourceType):
         "HeadContainer": "Its headers then.",
     }
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, including the name and the header values."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         name = validated["name"]
         if name not in {None, UNKNOWN} and (not name or "/" in name or len(name.encode()) > 256):
             raise TemplateFault("a container has a name of 1 to 256 bytes without /", location)
@@ -74,23 +74,23 @@ class Container(ResourceType):
         return validated
 
     async def create(self, task: ResourceContext) -> str:
-        """Return the container's name. `is_ready` creates the container."""
+        """Return the container's name. `check_create_complete` creates the container."""
         task.data["mark"] = task.row["id"]
-        return str(task.properties["name"] or _own_name(task))
+        return str(task.properties["name"] or _generated_name(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Record the metadata keys that the template dropped, for `is_ready` to remove."""
+        """Record the metadata keys that the template dropped, for `check_create_complete` to remove."""
         del changed
         before = task.row["properties"].get("X-Container-Meta") or {}
         task.data["dropped"] = sorted(before.keys() - task.properties["X-Container-Meta"].keys())
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Create or update the container.
 
         Raises:
             Refused: A container with this name exists and does not belong to this resource.
         """
-        head, values = await _ask(task, "HEAD"), task.properties
+        head, values = await _request(task, "HEAD"), task.properties
         headers = {f"X-Remove-Container-Meta-{key}": "x" for key in task.data.get("dropped", ())}
         headers |= {
             f"{META}{name}": _line(value) for name, value in values["X-Container-Meta"].items()
@@ -98,42 +98,42 @@ class Container(ResourceType):
         headers |= {name: _line(values[name] or "") for name in ACLS}
         headers[MARK] = task.data["mark"]
         if head.status != 404 and _is_ours(task, head):
-            return (await _ask(task, "POST", headers=headers)).status < 300
+            return (await _request(task, "POST", headers=headers)).status < 300
         if head.status == 404 and task.row["action"] == ADOPT:
             raise NotFound("NotFound", f"Cannot adopt container {task.id}: it does not exist.")
         if head.status == 404:
             # If another client creates it first, the container belongs to that client.
             headers["If-None-Match"] = "*"
-            if (await _ask(task, "PUT", headers=headers)).status == 201:
+            if (await _request(task, "PUT", headers=headers)).status == 201:
                 return True
         raise Refused("Exists", f"there is a container {task.id} already")
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True. On a check action, raise Refused if the container is missing."""
-        if action == CHECK and (await _ask(task, "HEAD")).status == 404:
+        if action == CHECK and (await _request(task, "HEAD")).status == 404:
             raise Refused("Gone", f"there is no container {task.id}")
         return True
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Raise NotFound if the container no longer exists."""
-        if (await _ask(task, "HEAD")).status == 404:
+        if (await _request(task, "HEAD")).status == 404:
             raise NotFound("NotFound", f"there is no container {task.id}")
         return {}
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Delete the container, purging its objects first if `PurgeOnDelete` is set.
 
         Raises:
             Refused: The container is not empty and `PurgeOnDelete` is not set.
         """
-        head = await _ask(task, "HEAD")
+        head = await _request(task, "HEAD")
         if head.status == 404 or not _is_ours(task, head):
             return True
-        if (await _ask(task, "DELETE")).status != 409:
+        if (await _request(task, "DELETE")).status != 409:
             return True
         if not task.properties["PurgeOnDelete"]:
             raise Refused("NotEmpty", f"container {task.id} holds objects")
-        listing = (await _ask(task, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
+        listing = (await _request(task, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
         lines = [f"/{path_of(task.id)}/{quote(entry['name'], safe='')}" for entry in listing]
         plain = {"Content-Type": "text/plain", "Accept": "application/json"}
         store = task.service.containers
@@ -144,7 +144,7 @@ class Container(ResourceType):
         """Return the container's URLs, usage and headers."""
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
-        head = (await _ask(task, "HEAD")).headers
+        head = (await _request(task, "HEAD")).headers
         visible_headers = {name: value for name, value in head.items() if SHOWN.fullmatch(name)}
         return {
             "DomainName": urlsplit(url).hostname,
@@ -156,12 +156,12 @@ class Container(ResourceType):
         }
 
 
-async def _ask(task: ResourceContext, method: str, query: str = "", **more: Any) -> Reply:
+async def _request(task: ResourceContext, method: str, query: str = "", **more: Any) -> Reply:
     path = path_of(task.id) + query
     return await task.service.containers.ask(task.stack, method, path, **more)
 
 
-def _own_name(task: ResourceContext) -> str:
+def _generated_name(task: ResourceContext) -> str:
     """Generate a name that is also valid in S3: up to 63 of a-z, 0-9 and hyphens."""
     name = (
         f"{task.stack['name'][:24]}-{task.row['name'][:24]}-{task.row['id'].replace('-', '')[:12]}"
@@ -176,7 +176,7 @@ def _is_ours(task: ResourceContext, head: Reply) -> bool:
     preserves.
     """
     mark = task.data.get("mark")
-    return task.id == _own_name(task) or (
+    return task.id == _generated_name(task) or (
         mark is not None and head.headers.get(MARK.lower()) == mark
     )
 

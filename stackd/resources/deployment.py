@@ -66,10 +66,10 @@ class Deployment(Handle):
         """Deploy the config for this action, if the deployment handles it."""
         await self._deploy(task, action)
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the agent has reported completion."""
         del action
-        return await self.is_ready(task)
+        return await self.check_create_complete(task)
 
     async def _deploy(self, task: ResourceContext, action: str) -> None:
         """Create a per-server copy of the config with all input values and deploy it.
@@ -84,10 +84,10 @@ class Deployment(Handle):
                 return
             config = software_configs.new_row(task.service, task.stack["project_id"], "")
             config |= {name: source[name] for name in ("group", "outputs", "options", "structured")}
-            config["name"] = values["name"] or source["name"] or task.own_name()
+            config["name"] = values["name"] or source["name"] or task.generated_name()
             config["inputs"] = software_deployments.with_values(
                 source["inputs"], values["input_values"]
-            ) + self._own_inputs(task, action)
+            ) + self._builtin_inputs(task, action)
             config["config"] = self.text(source, config["inputs"], values)
             await rows.insert(db, software_configs.TABLE, config)
             waits = values["signal_transport"] != NO_SIGNAL
@@ -122,7 +122,7 @@ class Deployment(Handle):
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
         return config_row
 
-    def _own_inputs(self, task: ResourceContext, action: str) -> list[Row]:
+    def _builtin_inputs(self, task: ResourceContext, action: str) -> list[Row]:
         """Return the `deploy_*` inputs for the agent's hooks, including the signal URL."""
         stack, properties = task.stack, task.properties
         values = {
@@ -145,7 +145,7 @@ class Deployment(Handle):
         async with task.service.database.read() as db:
             return await rows.by_id(db, software_deployments.TABLE, task.row["id"])
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the agent has reported success.
 
         Raises:
@@ -159,13 +159,13 @@ class Deployment(Handle):
             raise Refused("Failed", f"Deployment to server failed: {row['status_reason']}")
         return bool(row["status"] == "COMPLETE")
 
-    def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Store the agent's result signal in the resource's data."""
         code = str(payload.get(software_deployments.STATUS_CODE) or 0)
         words = "succeeded" if code == "0" else f"failed ({code})"
         return {**data, "told": dict(payload)}, f"Signal: deployment {words}"
 
-    async def follow(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
         """Record the agent's result. A signal is ignored unless a deployment is pending."""
         signal = task.data.pop("told")
         await rows.update(db, stacks.RESOURCES, task.row["id"], {"data": task.data})
@@ -177,7 +177,7 @@ class Deployment(Handle):
         columns["updated_us"] = task.service.now_us()
         await rows.update(db, software_deployments.TABLE, row["id"], columns)
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Mark all attributes as unknown if the update runs the deployment again."""
@@ -200,13 +200,13 @@ class Deployment(Handle):
         with contextlib.suppress(NotFound):
             await self._deploy(task, stacks.DELETE)
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Delete the deployment once the agent has finished or the server is gone."""
         row = await self._row(task)
         if row is None:
             return True
         is_asked = row["action"] == stacks.DELETE and await self._is_there(task)
-        if is_asked and not await self.is_ready(task):
+        if is_asked and not await self.check_create_complete(task):
             return False
         async with task.service.database.write() as db:
             await rows.delete(
@@ -246,7 +246,7 @@ class StructuredDeployment(Deployment):
         missing = [name for name, value in values.items() if value is None]
         if missing and properties["input_values_validate"] == "STRICT":
             raise Refused("Refused", f"the input {missing[0]} has no value")
-        config = software_configs.shown(source)["config"] if source["structured"] else {}
+        config = software_configs.render_config(source)["config"] if source["structured"] else {}
         return software_deployments.text_of(
             software_deployments.filled(config, properties["input_key"], values)
         )

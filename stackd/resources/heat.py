@@ -110,7 +110,7 @@ class RandomString(ResourceType):
         ]
         order = sorted(range(size), key=lambda _: random.random_bytes(8))
         task.data["value"] = "".join(chosen[at] for at in order)
-        return task.own_name()
+        return task.generated_name()
 
     def _any(self, env: Any, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
@@ -133,14 +133,14 @@ class Value(ResourceType):
     }
     attributes: ClassVar = {"value": "what it was given"}
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert `value` to `type`, if that is set."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         if validated["type"] and not has_unknown(validated):
             validated["value"] = converted(validated, validated["value"], f"{location}.value")
         return validated
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         del current_attributes, changed
@@ -174,7 +174,7 @@ class SoftwareConfig(ResourceType):
         values = task.properties
         parts = {name: values.get(name) for name in ("inputs", "outputs", "options")}
         config_row = software_configs.new_row(
-            task.service, task.stack["project_id"], task.own_name()
+            task.service, task.stack["project_id"], task.generated_name()
         )
         config_row |= {name: value for name, value in parts.items() if value is not None}
         config_row |= {"config": self.text(values), "group": values.get("group") or self.group}
@@ -234,9 +234,9 @@ class SoftwareComponent(SoftwareConfig):
     }
     attributes: ClassVar = {"configs": "all of them", "config": "the same in an object"}
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate that each config has a tool and each action has at most one config."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         if has_unknown(validated["configs"]):
             return validated
         usual = {"actions": ["CREATE", "UPDATE"], "config": ""}
@@ -320,9 +320,9 @@ class Waiting(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Start the wait for CREATE."""
         task.data["until_us"] = self._until_us(task, "CREATE")
-        return task.own_name()
+        return task.generated_name()
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the wait is over."""
         return bool(task.service.now_us() >= task.data["until_us"])
 
@@ -335,7 +335,7 @@ class Waiting(ResourceType):
         """Start the wait for a stack action."""
         task.data["until_us"] = self._until_us(task, action)
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the wait is over."""
         del action
         return bool(task.service.now_us() >= task.data["until_us"])
@@ -344,7 +344,7 @@ class Waiting(ResourceType):
         """Start the wait for DELETE."""
         task.data.setdefault("gone_us", self._until_us(task, "DELETE"))
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the wait for DELETE is over."""
         return bool(task.service.now_us() >= task.data["gone_us"])
 
@@ -406,15 +406,15 @@ class TestResource(Waiting):
         values = task.properties
         return float(values["action_wait_secs"].get(action.lower(), values["wait_secs"]) or 0)
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True after the wait, or raise Refused if `fail` is set."""
-        if not await super().is_ready(task):
+        if not await super().check_create_complete(task):
             return False
         if task.properties["fail"]:
             raise Refused("ValueError", f"Test Resource failed {task.row['name']}")
         return True
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         del changed

@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, ResourceContext
-from stackd.resources.rest_resource import ApiKind, told
+from stackd.resources.rest_resource import ApiKind, service_attributes
 from stackd.template.functions import UNKNOWN
 
 BASE = "/identity/v3"
@@ -59,7 +59,7 @@ class Domain(IdentityKind):
 
     path, singular = f"{BASE}/domains", "domain"
     properties: ClassVar = {"name": TEXT, "description": DESCRIPTION, "enabled": ENABLED}
-    attributes: ClassVar = told("name", "description", "enabled_flag")
+    attributes: ClassVar = service_attributes("name", "description", "enabled_flag")
 
     async def remove(self, task: ResourceContext) -> None:
         """Disable and then delete the domain, because an enabled one cannot be deleted."""
@@ -79,7 +79,7 @@ class Project(IdentityKind):
         "parent": Property(change=REPLACE, refers="project"),
         "tags": Property("list", default=[], change=IN_PLACE),
     }
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "name", "domain_id", "parent_id", "enabled", "enabled_flag", "is_domain"
     )
 
@@ -89,7 +89,7 @@ class Role(IdentityKind):
 
     path, singular = f"{BASE}/roles", "role"
     properties: ClassVar = {"name": TEXT, "domain": Property(change=REPLACE, refers="domain")}
-    attributes: ClassVar = told("name", "domain_id")
+    attributes: ClassVar = service_attributes("name", "domain_id")
 
 
 class Region(IdentityKind):
@@ -144,9 +144,9 @@ class Endpoint(IdentityKind):
 class Holder(IdentityKind):
     """Base class for types that can have role assignments."""
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate that each role assignment names exactly one project or domain."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         for assignment in validated["roles"] if isinstance(validated["roles"], list) else ():
             if assignment is UNKNOWN:
                 continue
@@ -207,7 +207,7 @@ class Group(Holder):
         "description": DESCRIPTION,
         "roles": ROLES,
     }
-    attributes: ClassVar = told("name", "domain_id")
+    attributes: ClassVar = service_attributes("name", "domain_id")
 
 
 class User(Holder):
@@ -225,7 +225,7 @@ class User(Holder):
         "groups": Property("list", default=[], change=IN_PLACE),
         "roles": ROLES,
     }
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "name", "domain_id", "default_project_id", "enabled", "enabled_flag", "password_expires_at"
     )
 
@@ -254,7 +254,7 @@ class UserRoles(Holder):
         """Remove all role assignments, leaving the user or group in place."""
         await self.link(task, task.id, {})
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because assignments are removed immediately."""
         del task
         return True

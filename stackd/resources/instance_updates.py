@@ -123,7 +123,7 @@ async def update_port(task: ResourceContext, port_id: str, interface: Mapping[st
         reply = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
         task.data["addresses"] = [*task.data["addresses"], reply["floatingip"]["id"]]
     elif is_public == "false":
-        await _release_own(task, addresses)
+        await _release_instance_addresses(task, addresses)
 
 
 async def move_floating_ips(
@@ -136,7 +136,7 @@ async def move_floating_ips(
     for port_id in leaving:
         addresses = await _floating_ips(task, port_id)
         elastic = [address for address in addresses if address not in task.data["addresses"]]
-        await _release_own(task, addresses)
+        await _release_instance_addresses(task, addresses)
         for address in elastic if ports else ():
             body = {"floatingip": {"port_id": ports[0]}}
             await task.ask("PUT", f"{NETWORKS}/floatingips/{address}", body)
@@ -147,7 +147,7 @@ async def _floating_ips(task: ResourceContext, port_id: str) -> list[str]:
     return [address["id"] for address in reply["floatingips"]]
 
 
-async def _release_own(task: ResourceContext, addresses: Sequence[str]) -> None:
+async def _release_instance_addresses(task: ResourceContext, addresses: Sequence[str]) -> None:
     for address in set(addresses).intersection(task.data["addresses"]):
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{NETWORKS}/floatingips/{address}")

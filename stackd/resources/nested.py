@@ -99,7 +99,7 @@ class Nested(ResourceType):
         await custom_constraints.check(task, await task.service.offload(self._check, task))
 
     def _check(self, task: ResourceContext) -> ResolvedTemplate:
-        facts = {"name": task.own_name(), "id": "", "project_id": task.stack["project_id"]}
+        facts = {"name": task.generated_name(), "id": "", "project_id": task.stack["project_id"]}
         return ResolvedTemplate(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
 
     async def create(self, task: ResourceContext) -> str:
@@ -108,7 +108,7 @@ class Nested(ResourceType):
         await self._check_depth(task)
         inner = stacks.new_row(
             task.service,
-            task.own_name(),
+            task.generated_name(),
             owner["project_id"],
             owner["user_id"],
             owner_id=owner["id"],
@@ -147,10 +147,10 @@ class Nested(ResourceType):
         """Start the same action on the nested stack."""
         await self._change(task, await self.inner(task), action)
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the nested stack has completed the action."""
         del action
-        return await self.is_ready(task)
+        return await self.check_create_complete(task)
 
     async def _check_depth(self, task: ResourceContext) -> None:
         depth, above = 1, task.stack
@@ -168,14 +168,14 @@ class Nested(ResourceType):
             raise NotFound("NotFound", "the nested stack has gone")
         return stacks.with_files(row, task.stack["wanted"]["files"])
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the nested stack is complete, or raise Refused with its failure."""
         inner = await self.inner(task)
         if inner["status"] == stacks.FAILED:
             raise Refused("Failed", inner["reason"])
         return bool(inner["status"] == stacks.COMPLETE)
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Report the sources as changed, so that nested resources are checked for drift."""
         await self.inner(task)
         return {SOURCES: None}
@@ -223,7 +223,7 @@ class Nested(ResourceType):
             if alone["status"] == stacks.IN_PROGRESS:
                 await stacks.enqueue(db, task.service, alone)
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the nested stack is deleted. Raises Refused if that failed."""
         try:
             inner = await self.inner(task)
@@ -233,7 +233,7 @@ class Nested(ResourceType):
             raise Refused("Failed", inner["reason"])
         return False
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Mark all attributes as unknown, for previews that skip the nested stack."""
@@ -245,9 +245,9 @@ class Nested(ResourceType):
     def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
         """Predict the attributes from the nested template as resolved by a preview."""
         values = {name: design.foreseen(name) for name in design.template.outputs}
-        predicted = {"stack_name": task.own_name(), "OS::stack_id": task.id, **values}
+        predicted = {"stack_name": task.generated_name(), "OS::stack_id": task.id, **values}
         predicted["outputs"] = values
-        return predicted | {MEMBERS: _members(design)} if _asked(task) else predicted
+        return predicted | {MEMBERS: _members(design)} if _referenced_members(task) else predicted
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs, both under `outputs` and by name."""
@@ -257,10 +257,10 @@ class Nested(ResourceType):
         outputs = await task.service.offload(stacks.outputs, inner, resource_rows)
         attributes = {**outputs.values, "outputs": outputs.values}
         attributes = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **attributes}
-        if referenced := _asked(task):
+        if referenced := _referenced_members(task):
             current = (row for row in resource_rows if not row["replaced"])
             attributes[MEMBERS] = {
-                row["name"]: _told(row) for row in current if row["name"] in referenced
+                row["name"]: _member_attributes(row) for row in current if row["name"] in referenced
             }
         return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
 
@@ -268,7 +268,7 @@ class Nested(ResourceType):
         self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
     ) -> StackDefinition:
         above = stacks.load_definition(task.stack["wanted"])
-        registry = above.environment.within(task.row["name"], task.row["kind"])
+        registry = above.environment.for_nested_stack(task.row["name"], task.row["kind"])
         environment = Environment(parameters, above.environment.parameter_defaults, registry)
         return StackDefinition(
             template,
@@ -514,7 +514,7 @@ class ResourceGroup(Nested):
         """Return the members' references in order, and their attributes."""
         member_rows = sorted(await self.held(task), key=lambda row: int(row["name"]))
         refs = {row["name"]: _reference(row) for row in member_rows}
-        members = {row["name"]: _told(row) for row in member_rows}
+        members = {row["name"]: _member_attributes(row) for row in member_rows}
         attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         return {**attributes, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
@@ -543,7 +543,7 @@ def _reference(row: Row) -> Any:
     return row["data"].get("reference", row["physical_id"])
 
 
-def _told(row: Row) -> dict[str, Any]:
+def _member_attributes(row: Row) -> dict[str, Any]:
     """Return a nested resource's attributes and reference for its parent."""
     return {**row["attributes"], REFERENCE: _reference(row)}
 
@@ -557,7 +557,7 @@ def _members(design: ResolvedTemplate) -> dict[str, Any]:
     return {name: by_name.get(name, UNKNOWN) for name in design.resources}
 
 
-def _asked(task: ResourceContext) -> set[str]:
+def _referenced_members(task: ResourceContext) -> set[str]:
     """Return the nested resources that the parent references as `resource.NAME`."""
     references = attributes_in(task.stack["wanted"]["template"])
     own_attributes = [attribute for name, attribute in references if name == task.row["name"]]

@@ -20,7 +20,7 @@ from stackd.resources.base import (
     replacing,
     texts,
 )
-from stackd.resources.rest_resource import ApiKind, told
+from stackd.resources.rest_resource import ApiKind, service_attributes
 
 BASE = "/network/v2.0"
 TEXT, FLAG = Property(change=IN_PLACE), Property("boolean", change=IN_PLACE)
@@ -68,9 +68,9 @@ class NetworkKind(ApiKind):
     # Groups of alternative property names. Each group requires exactly one.
     needed: ClassVar[tuple[tuple[str, ...], ...]] = ()
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate that exactly one of each group of alternative properties is set."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         for names in self.needed:
             present = [name for name in names if validated[name] is not None]
             if not present:
@@ -154,7 +154,7 @@ class Net(SharedKind):
     """OS::Neutron::Net: a network."""
 
     path, singular = f"{BASE}/networks", "network"
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "admin_state_up",
         "mtu",
         "name",
@@ -206,7 +206,7 @@ class Subnet(NetworkKind):
 
     path, singular = f"{BASE}/subnets", "subnet"
     needed = (("network", "network_id"),)
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "allocation_pools",
         "cidr",
         "dns_nameservers",
@@ -240,14 +240,14 @@ class Subnet(NetworkKind):
         **not_built("segment"),
     }
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, treating a null `gateway_ip` as no gateway.
 
         An omitted gateway defaults to the first address.
         """
         if "gateway_ip" in values and values["gateway_ip"] is None:
             values = {**values, "gateway_ip": ""}
-        return super().checked(values, location)
+        return super().validate_properties(values, location)
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving names. A null or "" gateway means none."""
@@ -266,7 +266,7 @@ class SubnetPool(SharedKind):
     """OS::Neutron::SubnetPool: a pool from which subnets get their addresses."""
 
     path, singular = f"{BASE}/subnetpools", "subnetpool"
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         *("default_prefixlen", "default_quota", "ip_version", "is_default", "max_prefixlen"),
         *("min_prefixlen", "name", "prefixes", "shared", "tenant_id"),
     )
@@ -291,7 +291,7 @@ class Port(NetworkKind):
     path, singular = f"{BASE}/ports", "port"
     left_out: ClassVar = frozenset({*MORE, "no_fixed_ips", "replacement_policy"})
     needed = (("network", "network_id"),)
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "admin_state_up",
         "allowed_address_pairs",
         "device_id",

@@ -47,14 +47,14 @@ class Flavor(ApiKind):
         flavor_id = await super().create(task)
         values = task.properties
         await self.specify(task, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"])
-        await self._give(task, flavor_id)
+        await self._sync_access(task, flavor_id)
         return flavor_id
 
     async def _projects(self, task: ResourceContext, values: Mapping[str, Any]) -> set[str]:
         names = values["tenants"] or ([] if values["is_public"] else [task.stack["project_id"]])
         return {await task.find(PROJECTS, "projects", project, as_admin=True) for project in names}
 
-    async def _give(self, task: ResourceContext, flavor_id: str) -> None:
+    async def _sync_access(self, task: ResourceContext, flavor_id: str) -> None:
         """Grant access to the requested projects and revoke earlier grants."""
         now = await self._projects(task, task.properties)
         before = set(task.data.get("projects", ()))
@@ -72,7 +72,7 @@ class Flavor(ApiKind):
             # An earlier release created the flavor without recording its projects.
             if "projects" not in task.data:
                 task.data["projects"] = await self._projects(task, task.row["properties"])
-            await self._give(task, task.id)
+            await self._sync_access(task, task.id)
 
 
 class HostAggregate(ApiKind):

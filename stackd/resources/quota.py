@@ -31,9 +31,9 @@ class Quota(ApiKind):
 
     for_admins = True
 
-    def checked(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring at least one limit."""
-        validated = super().checked(values, location)
+        validated = super().validate_properties(values, location)
         if all(value is None for name, value in validated.items() if name != "project"):
             raise TemplateFault("it needs a limit", location)
         return validated
@@ -58,7 +58,7 @@ class Quota(ApiKind):
         del changed
         await self._limit(task, task.id)
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because quotas are reset immediately."""
         del task
         return True

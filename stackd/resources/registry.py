@@ -84,7 +84,7 @@ class External(ResourceType):
         external_task = ResourceContext(
             task.service, task.stack, {**task.row, "physical_id": name}, task.properties
         )
-        await self._other(task).live(external_task)
+        await self._other(task).live_properties(external_task)
         return name
 
     async def act(self, task: ResourceContext, action: str) -> None:
@@ -133,18 +133,18 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
             EXTERNAL,
             {"id": design.value(definition.external_id, location), "kind": target},
         )
-    values = _given(design, name)
+    values = _resolved_properties(design, name)
     if values is None:
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
-    validated = kind.checked(values, f"{location}.properties")
-    if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(validated):
+    validated = kind.validate_properties(values, f"{location}.properties")
+    if definition.deletion_policy == "Snapshot" and not kind.supports_snapshot(validated):
         text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
         raise TemplateFault(text, f"{location}.deletion_policy")
     if isinstance(kind, nested.Stack):
         kind.check(validated, design.region)
     if isinstance(kind, nested.Nested):  # A nested stack also changes when its sources do.
         validated[nested.SOURCES] = design.sources
-        if referenced := design.asked_within.get(name):
+        if referenced := design.nested_references.get(name):
             validated[nested.ASKED] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
             metadata = design.value(definition.metadata, f"{location}.metadata")
@@ -161,7 +161,7 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
     return target, kind, validated
 
 
-def _given(design: ResolvedTemplate, name: str) -> dict[str, Any] | None:
+def _resolved_properties(design: ResolvedTemplate, name: str) -> dict[str, Any] | None:
     """Resolve a resource's properties, or return None if their names are unknown.
 
     Raises:
@@ -203,7 +203,7 @@ def check(
                 raise
             warnings[name] = error.message
     outputs_in = cache(nested.outputs_in)  # Parse each file only once.
-    for location, name, attribute in _asked(design):
+    for location, name, attribute in _attribute_references(design):
         is_output = location.startswith("outputs.")
         if attribute == CONSOLES and not is_output:
             raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", location)
@@ -216,7 +216,7 @@ def check(
     return warnings
 
 
-def _asked(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
+def _attribute_references(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
     """Yield (location, resource name, attribute) for each attribute reference.
 
     References excluded by conditions and properties of `OS::Heat::None` are skipped.
@@ -234,7 +234,7 @@ def _asked(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
     for location, value in places.items():
         if any(attributes_in(value)):
             has_if = design.is_function({"if": None})
-            holds = partial(design.holds, place=location) if has_if else None
+            holds = partial(design.condition_is_true, place=location) if has_if else None
             yield from ((location, *reference) for reference in attributes_in(value, holds))
 
 

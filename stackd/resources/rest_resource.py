@@ -12,7 +12,7 @@ from stackd.db.stacks import CHECK
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 
 
-def told(*names: str) -> dict[str, str]:
+def service_attributes(*names: str) -> dict[str, str]:
     """Declare attributes that have the same names as in the backing service."""
     return dict.fromkeys(names, "as its service shows it")
 
@@ -69,7 +69,7 @@ class ApiKind(ResourceType):
         """Create the resource with a POST and return its ID."""
         body = await self.body(task, task.properties)
         if "name" in self.properties:
-            body.setdefault("name", task.own_name())
+            body.setdefault("name", task.generated_name())
         response = await self.ask(task, "POST", self.path, {self.singular: body})
         return str(response[self.singular]["id"])
 
@@ -85,7 +85,7 @@ class ApiKind(ResourceType):
         ]
         return document
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the status is not busy. Raises Refused for a failed status."""
         if not self.busy:
             return True
@@ -99,7 +99,7 @@ class ApiKind(ResourceType):
         fault = current.get("fault") or {}
         return str(fault.get("message") or f"it is in status {current['status']}")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return current values of the scalar, updatable properties that the template sets."""
         current, live_values = await self.seen(task), dict[str, Any]()
         for name, schema in self.properties.items():
@@ -120,7 +120,7 @@ class ApiKind(ResourceType):
             raise Conflict("Busy", f"it is in status {status}")
         await self.ask(task, "DELETE", f"{self.path}/{task.id}")
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the service no longer finds the resource."""
         try:
             await self.seen(task)
@@ -139,14 +139,19 @@ class ApiKind(ResourceType):
         if self.failed and current["status"] in self.failed:
             raise Refused("Failed", self.why(current))
 
-    def foretold(
+    def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Mark changed attributes as unknown under both their API and Heat names."""
         names = {self.names.get(name, name) for name in changed}
         names |= {name for name, other in self.told_as.items() if other in names}
-        predicted_show = super().foretold(current_attributes.get("show", {}), after, names)
-        return {**super().foretold(current_attributes, after, names), "show": predicted_show}
+        predicted_show = super().preview_attributes(
+            current_attributes.get("show", {}), after, names
+        )
+        return {
+            **super().preview_attributes(current_attributes, after, names),
+            "show": predicted_show,
+        }
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the service's fields as attributes, with all of them under `show`."""

@@ -27,7 +27,7 @@ from stackd.resources.network import (
     ZONED,
     NetworkKind,
 )
-from stackd.resources.rest_resource import told
+from stackd.resources.rest_resource import service_attributes
 
 GATEWAY = {
     **texts("network", "network_id"),
@@ -40,7 +40,7 @@ class Router(NetworkKind):
     """OS::Neutron::Router."""
 
     path, singular = f"{BASE}/routers", "router"
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "admin_state_up", "external_gateway_info", "name", "status", "tenant_id"
     )
     properties: ClassVar = {
@@ -119,12 +119,12 @@ class RouterInterface(NetworkKind):
         if value not in attached_ids:
             raise NotFound("NotFound", f"the router has no leg with {name} {value}")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the interface is missing."""
         await self.check(task)
         return {}
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
         del task
         return True
@@ -144,7 +144,7 @@ class ExtraRouteSet(NetworkKind):
         "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
     }
 
-    async def _tell(self, task: ResourceContext, verb: str, routes: list[Any]) -> None:
+    async def _change_routes(self, task: ResourceContext, verb: str, routes: list[Any]) -> None:
         if routes:
             path = f"{self.path}/{task.data['router']}/{verb}_extraroutes"
             await task.ask("PUT", path, {"router": {"routes": routes}})
@@ -153,15 +153,15 @@ class ExtraRouteSet(NetworkKind):
         """Add the routes to the router and return the router ID."""
         router = await task.find(self.path, "routers", task.properties["router"])
         task.data |= {"router": router, "routes": task.properties["routes"]}
-        await self._tell(task, "add", task.properties["routes"])
+        await self._change_routes(task, "add", task.properties["routes"])
         return router
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Remove the routes that the template dropped and add the new ones."""
         del changed
         before, after = task.data["routes"], task.properties["routes"]
-        await self._tell(task, "remove", [route for route in before if route not in after])
-        await self._tell(task, "add", [route for route in after if route not in before])
+        await self._change_routes(task, "remove", [route for route in before if route not in after])
+        await self._change_routes(task, "add", [route for route in after if route not in before])
         task.data["routes"] = after
 
     async def check(self, task: ResourceContext) -> None:
@@ -171,16 +171,16 @@ class ExtraRouteSet(NetworkKind):
             if route not in now:
                 raise NotFound("NotFound", f"the router has no route to {route['destination']}")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if a route is missing."""
         await self.check(task)
         return {}
 
     async def remove(self, task: ResourceContext) -> None:
         """Remove the routes from the router."""
-        await self._tell(task, "remove", task.data["routes"])
+        await self._change_routes(task, "remove", task.data["routes"])
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
         del task
         return True
@@ -194,7 +194,7 @@ class ExtraRoute(ExtraRouteSet):
         **dict.fromkeys(ROUTE, Property(required=True, change=IN_PLACE)),
     }
 
-    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
         """Validate the properties and convert them to those of a route set."""
         route = self.taken(self.words, properties, path)
         return {"router": route.pop("router_id"), "routes": [route]}
@@ -238,12 +238,12 @@ class RouterGateway(NetworkKind):
         if not await self._has(task):
             raise NotFound("NotFound", "the router has another gateway, or none")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the gateway is missing."""
         await self.check(task)
         return {}
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
         del task
         return True
@@ -258,7 +258,7 @@ class FloatingIP(NetworkKind):
     """OS::Neutron::FloatingIP."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "fixed_ip_address",
         "floating_ip_address",
         "floating_network_id",
@@ -329,11 +329,11 @@ class FloatingIPAssociation(NetworkKind):
         if (await self.seen(task))["port_id"] != self.port(task):
             raise NotFound("NotFound", "the address leads elsewhere")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the port that the floating IP currently maps to."""
         return {"port_id": (await self.seen(task))["port_id"]}
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because disassociation is synchronous."""
         del task
         return True
@@ -373,7 +373,7 @@ class PortForward(NetworkKind):
     async def seen(self, task: ResourceContext) -> dict[str, Any]:
         return dict((await task.ask("GET", f"{self._top(task)}/{task.id}"))[self.singular])
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the port forwarding is missing."""
         await self.seen(task)
         return {}

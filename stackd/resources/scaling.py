@@ -48,9 +48,9 @@ class AutoScalingGroup(ResourceGroup):
         "refs_map": "the same by name",
     }
 
-    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
         """Validate the properties, including the consistency of the size bounds."""
-        validated = super().checked(properties, path)
+        validated = super().validate_properties(properties, path)
         least, most = validated["min_size"], validated["max_size"]
         if UNKNOWN in (least, most, validated["desired_capacity"]):
             return validated
@@ -119,14 +119,14 @@ class ScalingPolicy(Handle):
         """Return the signal URL as both `alarm_url` and `signal_url`."""
         return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
 
-    def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Accept any signal, except one that reports a state other than `alarm`."""
         state = str(payload.get("current") or payload.get("state") or "alarm").lower()
         if state != "alarm":
             raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
         return data, "alarm state changed"
 
-    async def follow(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
         """Resize the group, unless it is in its cooldown period."""
         row, owner = await _group(db, task)
         service, properties = task.service, task.properties

@@ -102,7 +102,7 @@ class NetworkSpec(NamedTuple):
         )
 
 
-async def place_of(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
+async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
     """Resolve the names in one entry of a server's `networks` to IDs.
 
     Raises:
@@ -179,13 +179,13 @@ class Server(ApiKind):
         "tags": "",
     }
 
-    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
         """Validate the properties, rejecting combinations that would be ignored.
 
         A port has its own security groups, and `allocate_network` excludes all other network
         settings.
         """
-        validated = super().checked(properties, path)
+        validated = super().validate_properties(properties, path)
         networks = validated["networks"] if isinstance(validated["networks"], list) else []
         known_networks = [entry for entry in networks if entry is not UNKNOWN]
         if (
@@ -230,7 +230,7 @@ class Server(ApiKind):
         """Return `user_data` if its update policy is IGNORE."""
         return ("user_data",) if after["user_data_update_policy"] == IGNORED else ()
 
-    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+    def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True if an image can capture the server.
 
         It cannot if the server boots from a volume or has a volume that is deleted with it.
@@ -251,7 +251,7 @@ class Server(ApiKind):
         task.data["ports"] = []
         networks = properties["networks"] or ()
         body: dict[str, Any] = {
-            "name": properties["name"] or task.own_name(),
+            "name": properties["name"] or task.generated_name(),
             "flavorRef": await flavor(task, properties["flavor"]),
             "networks": _allocated(networks)
             or [await self._interface(task, entry) for entry in networks],
@@ -310,7 +310,10 @@ class Server(ApiKind):
         If the entry specifies more than a network and address, it uses a port. A port created here
         is deleted with the server.
         """
-        spec, tag = await place_of(task, entry), {"tag": entry["tag"]} if entry.get("tag") else {}
+        spec, tag = (
+            await resolve_network_spec(task, entry),
+            {"tag": entry["tag"]} if entry.get("tag") else {},
+        )
         if (
             spec.port
             or spec.subnet
@@ -324,19 +327,19 @@ class Server(ApiKind):
         self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
     ) -> str:
         """Return the interface's port ID, associating the entry's floating IP, if any."""
-        port = spec.port or await self._own_port(task, spec, entry)
+        port = spec.port or await self._create_port(task, spec, entry)
         if entry.get("floating_ip"):
             path, body = f"{NETWORKS}/floatingips/{entry['floating_ip']}", {"port_id": port}
             await task.ask("PUT", path, {"floatingip": body})
         return port
 
-    async def _own_port(
+    async def _create_port(
         self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
     ) -> str:
         """Create a port that matches `spec`, in the server's security groups."""
         address = {"subnet_id": spec.subnet, "ip_address": spec.address}
         port = await Port().body(task, entry.get("port_extra_properties") or {})
-        port |= {"network_id": spec.network, "name": task.own_name()}
+        port |= {"network_id": spec.network, "name": task.generated_name()}
         if address := {name: value for name, value in address.items() if value}:
             port["fixed_ips"] = [address]
         if groups := task.properties["security_groups"]:
@@ -356,7 +359,7 @@ class Server(ApiKind):
     ) -> None:
         """Record the ports the server should have, keeping any that already match."""
         unmatched, planned = await self._interfaces(task), []
-        places = [await place_of(task, entry) for entry in networks]
+        places = [await resolve_network_spec(task, entry) for entry in networks]
         for spec in places:
             fitting = next((interface for interface in unmatched if spec.holds(interface)), None)
             if fitting is not None:
@@ -396,9 +399,9 @@ class Server(ApiKind):
                 with contextlib.suppress(NotFound):
                     await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the server is deleted, and then delete its implicit ports."""
-        if not await super().is_gone(task):
+        if not await super().is_deleted(task):
             return False
         await self._drop_ports(task)
         return True
@@ -461,7 +464,7 @@ class Server(ApiKind):
         except NotFound:
             return value
 
-    async def gives_room(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
         """Detach the template's ports for a replacement, and return True when done.
 
         A port belongs to one server at a time. A failed server releases its ports only when it is
@@ -489,7 +492,7 @@ class Server(ApiKind):
                 await task.ask("DELETE", f"{path}/{attached_ports[0]}")
         return not attached_ports
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Advance pending changes and return True once all of them are complete.
 
         A resize follows a rebuild, because a server performs one operation at a time.
@@ -505,7 +508,7 @@ class Server(ApiKind):
         ):
             await self._resize(task, flavor_id)
             return False
-        if not (await super().is_ready(task) and await self._has_interfaces(task)):
+        if not (await super().check_create_complete(task) and await self._has_interfaces(task)):
             return False
         # A password change calls the host, so it runs after everything else.
         if task.data.get("password"):
@@ -560,7 +563,7 @@ class Server(ApiKind):
         )
         return {
             **task.row["metadata"],
-            "deployments": await software_deployments.told_of(db, deployment_rows),
+            "deployments": await software_deployments.agent_configs(db, deployment_rows),
         }
 
     async def act(self, task: ResourceContext, action: str) -> None:
@@ -584,12 +587,12 @@ class Server(ApiKind):
         """Create an image of the server, unless it boots from a volume."""
         task.data.pop("snapshot", None)
         if task.properties["image"]:
-            name = f"{task.own_name()}-{task.stack['revision']}"
+            name = f"{task.generated_name()}-{task.stack['revision']}"
             await task.ask("POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}})
             snapshot = {"path": IMAGES, "id": await image(task, name), "property": "image"}
             task.data["snapshot"] = {**snapshot, "instead_of": {"image": task.properties["image"]}}
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True if the server or its snapshot image has the expected status."""
         if action == SNAPSHOT:
             snapshot = task.data.get("snapshot")
@@ -604,10 +607,12 @@ class Server(ApiKind):
             raise Refused("Failed", self.why(server))
         return action == CHECK or server["status"] == ACTED[action]
 
-    def foretold(self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+    def preview_attributes(
+        self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]
+    ) -> Row:
         """Predict the attributes after an update. New networks change the addresses."""
         more = ("addresses", "first_address") if "networks" in changed else ()
-        return super().foretold(attributes, after, {*changed, *more})
+        return super().preview_attributes(attributes, after, {*changed, *more})
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes, with addresses in the formats that templates use."""
@@ -663,7 +668,7 @@ async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
     )
 
 
-def makes_volumes(properties: Mapping[str, Any]) -> bool:
+def creates_volumes(properties: Mapping[str, Any]) -> bool:
     """Return True if the server creates volumes that are not stack resources. Pure."""
     lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
     others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
@@ -803,7 +808,10 @@ class ServerGroup(ApiKind):
         properties = task.properties
         if len(properties["policies"]) != 1:
             raise Refused("Refused", "a group has one policy")
-        body = {"name": properties["name"] or task.own_name(), "policy": properties["policies"][0]}
+        body = {
+            "name": properties["name"] or task.generated_name(),
+            "policy": properties["policies"][0],
+        }
         body |= {"rules": properties["rules"]} if properties["rules"] else {}
         response = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
         return str(response[self.singular]["id"])

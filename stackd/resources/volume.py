@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from stackd.db.stacks import CREATE, SNAPSHOT, named
+from stackd.db.stacks import CREATE, SNAPSHOT, resources_by_name
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
     IN_PLACE,
@@ -19,7 +19,7 @@ from stackd.resources.base import (
     not_built,
 )
 from stackd.resources.identity import PROJECTS
-from stackd.resources.rest_resource import ApiKind, told
+from stackd.resources.rest_resource import ApiKind, service_attributes
 
 BASE = "/volume/v3"
 GROWS_IN_USE = "volume 3.42"
@@ -39,7 +39,7 @@ class Volume(ApiKind):
     failed = frozenset({"error", "error_extending", "error_restoring"})
     held = busy | {"attaching", "detaching", "reserved", "uploading", "backing-up", "retyping"}
     names: ClassVar = {"image": "imageRef"}
-    attributes: ClassVar = told(
+    attributes: ClassVar = service_attributes(
         "attachments",
         "attachments_list",
         "availability_zone",
@@ -81,7 +81,7 @@ class Volume(ApiKind):
         "metadata_values": "metadata",
     }
 
-    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+    def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True, because a backup can capture any volume."""
         del properties
         return True
@@ -123,9 +123,9 @@ class Volume(ApiKind):
             raise Conflict("Busy", "its snapshots are still being deleted")
         await super().remove(task)
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the volume is ready, applying `read_only` to a new volume."""
-        if not await super().is_ready(task):
+        if not await super().check_create_complete(task):
             return False
         if task.row["action"] == CREATE and task.properties["read_only"] is not None:
             await self._protect(task)
@@ -157,20 +157,20 @@ class Volume(ApiKind):
         volume = await self.seen(task)
         if volume["status"] == "backing-up":
             raise Unavailable("Busy", "it is in status backing-up")
-        body = {"volume_id": task.id, "name": task.own_name(), "force": True}
+        body = {"volume_id": task.id, "name": task.generated_name(), "force": True}
         backup_id = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
         snapshot["instead_of"] = {name: task.properties[name] for name in sources}
         task.data["snapshot"] = {**snapshot, "size": volume["size"]}
 
-    async def has_acted(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the action is complete.
 
         A snapshot is complete when its backup is available.
         """
         if action != SNAPSHOT:
-            return await super().has_acted(task, action)
+            return await super().check_action_complete(task, action)
         path = f"{BACKUPS}/{task.data['snapshot']['id']}"
         backup = (await task.ask("GET", path))["backup"]
         if backup["status"] == "error":
@@ -218,7 +218,7 @@ class VolumeAttachment(ApiKind):
         )
         return str(response["volumeAttachment"]["id"])
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True if the volume is in use by this server."""
         response = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
         servers = {attachment["server_id"] for attachment in response["volume"]["attachments"]}
@@ -226,7 +226,7 @@ class VolumeAttachment(ApiKind):
             response["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
         )
 
-    async def gives_room(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, task: ResourceContext) -> bool:
         """Detach the volume for a replacement, and return True when done.
 
         A volume is attached to one server at a time.
@@ -241,7 +241,7 @@ class VolumeAttachment(ApiKind):
         """Detach the volume, unless the replacement represents the same attachment."""
         if task.row["replaced"]:
             async with task.service.database.read() as db:
-                now = await named(db, task.stack["id"], task.row["name"])
+                now = await resources_by_name(db, task.stack["id"], task.row["name"])
             server = task.properties["instance_uuid"]
             if any(
                 resource_row["physical_id"] == task.id
@@ -255,7 +255,7 @@ class VolumeAttachment(ApiKind):
         path = f"{self._path(task)}/{task.properties['volume_id']}"
         await task.ask("DELETE", path, version=SHARES)
 
-    async def is_gone(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True if the server no longer has the attachment."""
         try:
             await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
@@ -267,7 +267,7 @@ class VolumeAttachment(ApiKind):
         """Raise NotFound if the server lacks the attachment."""
         await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
 
-    async def live(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the attachment is missing."""
         await self.check(task)
         return {}
@@ -292,9 +292,9 @@ class VolumeType(ApiKind):
         "projects": Property("list", default=[], change=IN_PLACE),
     }
 
-    def checked(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
         """Validate the properties. A public type cannot list `projects`."""
-        validated = super().checked(properties, path)
+        validated = super().validate_properties(properties, path)
         if validated["projects"] and validated["is_public"] is True:
             text = 'Can not specify property "projects" if the volume type is public.'
             raise TemplateFault(text, path)
@@ -303,10 +303,10 @@ class VolumeType(ApiKind):
     async def create(self, task: ResourceContext) -> str:
         """Create the volume type and grant access to its projects."""
         type_id = await super().create(task)
-        await self._give(task, type_id)
+        await self._sync_project_access(task, type_id)
         return type_id
 
-    async def _give(self, task: ResourceContext, type_id: str) -> None:
+    async def _sync_project_access(self, task: ResourceContext, type_id: str) -> None:
         """Grant access to the listed projects and revoke it from those dropped."""
         names = task.properties["projects"] or ()
         now = {
@@ -333,7 +333,7 @@ class VolumeType(ApiKind):
         if "metadata" in changed:
             path = f"{self.path}/{task.id}/extra_specs"
             await self.specify(task, path, changed["metadata"] or {})
-        await self._give(task, task.id)
+        await self._sync_project_access(task, task.id)
 
 
 class EncryptedVolumeType(ApiKind):
@@ -368,17 +368,17 @@ class EncryptedVolumeType(ApiKind):
             raise NotFound("NotFound", f"volume type {task.id} is not encrypted")
         return encryption
 
-    async def _own_path(self, task: ResourceContext) -> str:
+    async def _encryption_path(self, task: ResourceContext) -> str:
         return f"{self.path}/{task.id}/encryption/{(await self.seen(task))['encryption_id']}"
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the encryption settings, which requires that no volume uses the type."""
         body = {"encryption": await self.body(task, changed)}
-        await self.ask(task, "PUT", await self._own_path(task), body)
+        await self.ask(task, "PUT", await self._encryption_path(task), body)
 
     async def remove(self, task: ResourceContext) -> None:
         """Delete the encryption settings, so that new volumes are not encrypted."""
-        await self.ask(task, "DELETE", await self._own_path(task))
+        await self.ask(task, "DELETE", await self._encryption_path(task))
 
 
 async def _is_server_deleting(task: ResourceContext, server_id: str | None) -> bool:

@@ -81,7 +81,7 @@ class Handle(ResourceType):
         attributes = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
         return {**attributes, "signal": {"alarm_url": url}}
 
-    def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+    def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Return the resource data with the signal recorded, and the event message.
 
         Raises:
@@ -171,7 +171,7 @@ class Condition(ResourceType):
             raise NotFound("NotFound", f"there is no handle {name[:80]}")
         return dict(row["data"].get("signals") or {})
 
-    async def is_ready(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once `count` success signals have arrived.
 
         Raises:

@@ -269,7 +269,7 @@ class ResolvedTemplate:
             name: resource
             for name, resource in self.template.resources.items()
             if resource.condition is None
-            or self.holds(resource.condition, f"resources.{name}.condition")
+            or self.condition_is_true(resource.condition, f"resources.{name}.condition")
         }
         self.resources = {
             name: self._with_policy(resource) for name, resource in self.resources.items()
@@ -295,7 +295,7 @@ class ResolvedTemplate:
         return {name for output in outputs for name in self._structure.resources_in(output.value)}
 
     @functools.cached_property
-    def asked_within(self) -> dict[str, set[str]]:
+    def nested_references(self) -> dict[str, set[str]]:
         """Members that resources refer to as `resource.NAME`, by nested stack name."""
         members: dict[str, set[str]] = {}
         values = [[resource.properties, resource.metadata] for resource in self.resources.values()]
@@ -313,14 +313,16 @@ class ResolvedTemplate:
                 for resource_name, _ in attributes_in(output.value)
             ):
                 continue
-            if output.condition is None or self.holds(output.condition, f"{path}.condition"):
+            if output.condition is None or self.condition_is_true(
+                output.condition, f"{path}.condition"
+            ):
                 try:
                     # The reference may be in a branch that is not taken.
                     self.value(output.value, path)
                 except TemplateFault as error:
                     raise TemplateFault(error.message, path, kind=error.code) from None
 
-    def know(self, resources: Iterable[Row]) -> None:
+    def add_resource_data(self, resources: Iterable[Row]) -> None:
         """Record the references and attributes of complete, unreplaced resources."""
         for row in resources:
             if row["status"] == "COMPLETE" and not row["replaced"]:
@@ -329,11 +331,11 @@ class ResolvedTemplate:
                 )
 
     @property
-    def made_chars(self) -> int:
+    def output_size(self) -> int:
         """Number of characters that the template's functions have generated."""
         return self._resolver.chars
 
-    def afresh(self, evaluate: Evaluate) -> None:
+    def reset_budget(self, evaluate: Evaluate) -> None:
         """Reset the budgets for generated characters and expression time."""
         self.evaluate = evaluate
         self._resolver = Resolver(self, dialect_of(self.version))
@@ -351,7 +353,11 @@ class ResolvedTemplate:
     def restricted(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
         """Return the action a resource needs if the environment restricts it, else ""."""
         action = ("update" if changes else "") if is_same else "replace"
-        return action if action in self.environment.said_of(name, "restricted_actions") else ""
+        return (
+            action
+            if action in self.environment.resource_setting(name, "restricted_actions")
+            else ""
+        )
 
     def restored(self, name: str) -> Row:
         """Return a resource's part of the unfinished restore order."""
@@ -361,7 +367,7 @@ class ResolvedTemplate:
         """Return True if `raw` is a call of an intrinsic function."""
         return len(raw) == 1 and next(iter(raw)) in dialect_of(self.version).functions
 
-    def holds(self, raw: Any, place: str) -> bool:
+    def condition_is_true(self, raw: Any, place: str) -> bool:
         """Evaluate a condition."""
         return self._resolver.holds(raw, place)
 
@@ -476,7 +482,9 @@ class ResolvedTemplate:
             )
         if name not in self._holding:
             self._holding[name] = None
-            self._holding[name] = self.holds(self.template.conditions[name], f"conditions.{name}")
+            self._holding[name] = self.condition_is_true(
+                self.template.conditions[name], f"conditions.{name}"
+            )
         result = self._holding[name]
         if result is None:
             raise TemplateFault(f'the condition "{name}" asks for itself', "conditions")
@@ -495,7 +503,7 @@ class ResolvedTemplate:
         for name, output in self.template.outputs.items():
             if output.export is None or (
                 output.condition is not None
-                and not self.holds(output.condition, f"outputs.{name}.condition")
+                and not self.condition_is_true(output.condition, f"outputs.{name}.condition")
             ):
                 continue
             export = self.value(output.export, f"outputs.{name}.export")
@@ -517,7 +525,7 @@ class ResolvedTemplate:
     def foreseen(self, name: str) -> Any:
         """Return an output's value, with UNKNOWN for parts that are not known yet."""
         output = self.template.outputs[name]
-        if output.condition is not None and not self.holds(
+        if output.condition is not None and not self.condition_is_true(
             output.condition, f"outputs.{name}.condition"
         ):
             return None

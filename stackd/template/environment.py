@@ -62,7 +62,7 @@ class Environment(msgspec.Struct, frozen=True):
             chain.append(target)
         return chain[-1]
 
-    def said_of(self, name: str, key: str) -> set[str]:
+    def resource_setting(self, name: str, key: str) -> set[str]:
         """Return a resource's `hooks` or `restricted_actions`.
 
         A stack pauses at a hook until a user clears it.
@@ -77,7 +77,7 @@ class Environment(msgspec.Struct, frozen=True):
             for hook in _listed(entry, key)
         }
 
-    def within(self, name: str, target: str) -> dict[str, Any]:
+    def for_nested_stack(self, name: str, target: str) -> dict[str, Any]:
         """Return the registry for the nested stack of resource `name`.
 
         Entries under the resource's name apply to the nested stack's resources. Inside a template

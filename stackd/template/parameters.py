@@ -13,7 +13,7 @@ from stackd.cloudformation.template import AMAZON, VERSIONS
 from stackd.fault import TemplateFault
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import Template, nearest, section
-from stackd.template.pattern import fits
+from stackd.template.pattern import matches_pattern
 
 TYPES = ("string", "number", "comma_delimited_list", "json", "boolean")
 PARTS = frozenset(
@@ -222,7 +222,7 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
             if str(item) not in words and item not in allowed:
                 raise refuse(f'"{item}" is not an allowed value {allowed}')
     pattern = constraint.get("allowed_pattern")
-    if pattern is not None and not all(fits(pattern, item, path) for item in items):
+    if pattern is not None and not all(matches_pattern(pattern, item, path) for item in items):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
     if (span := constraint.get("range")) is not None:
         low, high = ends(span, path)

@@ -24,7 +24,7 @@ DEPTH_MAX = 5  # Maximum nesting of groups around a lookahead.
 REPEATS = ("*", "+", "?", "{")
 
 
-def fits(pattern: str, text: str, path: str) -> bool:
+def matches_pattern(pattern: str, text: str, path: str) -> bool:
     """Return True if all of `text` matches `pattern`.
 
     Raises:

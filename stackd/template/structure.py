@@ -67,9 +67,9 @@ def structure_of(
     if not isinstance(resources, dict) or len(resources) < LARGE_RESOURCES:
         return Structure(raw, environment, facts)
     types, names = Environment(resource_registry=environment.resource_registry), sorted(facts)
-    return _kept(_Source(repr((raw, types, names)), (raw, types, names)))
+    return _cached_structure(_Source(repr((raw, types, names)), (raw, types, names)))
 
 
 @functools.lru_cache(KEPT_MAX)
-def _kept(source: _Source) -> Structure:
+def _cached_structure(source: _Source) -> Structure:
     return Structure(*source.parts)

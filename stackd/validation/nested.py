@@ -70,7 +70,7 @@ def _within(
     service: Service, stack: Row, design: ResolvedTemplate, but: Collection[str] = ()
 ) -> Iterator[tuple[str, Nested, ResourceContext]]:
     """Yield the template path, type and context of each nested stack resource."""
-    design.afresh(design.evaluate)
+    design.reset_budget(design.evaluate)
     for name, resource in design.resources.items():
         target = design.environment.type_of(name, resource.type)
         if name in but or not isinstance(kind_of(target, name), Nested):
@@ -94,16 +94,16 @@ class _Judge:
     def check(self, stack: Row, design: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
         check(design, is_within=bool(depth))
-        self._chars_left -= design.made_chars if depth else 0
+        self._chars_left -= design.output_size if depth else 0
         for path, kind, task in _within(self._service, stack, design):
             try:
-                self._look_into(kind, task, depth + 1)
+                self._check_nested(kind, task, depth + 1)
             except Refused as error:
                 # At creation, each nested stack gets its own time budget.
                 if not self._evaluate.is_spent:
                     raise _at(path, error) from None
 
-    def _look_into(self, kind: Nested, task: ResourceContext, depth: int) -> None:
+    def _check_nested(self, kind: Nested, task: ResourceContext, depth: int) -> None:
         if depth > stacks.DEPTH_MAX:
             text = f"Recursion depth exceeds {stacks.DEPTH_MAX}."
             raise TemplateFault(text, kind="RequestLimitExceeded")
@@ -122,14 +122,14 @@ class _Judge:
         )
         values = definition.environment.parameters
         later = {name for name, value in values.items() if has_unknown(value)}
-        if not {*later, LATER}.isdisjoint(_asked_by_conditions(definition.template)):
+        if not {*later, LATER}.isdisjoint(_condition_strings(definition.template)):
             parsed(definition.template)
             return  # Its resources depend on values that are not known yet.
         environment = msgspec.structs.replace(
             definition.environment, parameters=values | dict.fromkeys(later, "")
         )
         definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
-        inner = {**task.stack, "name": task.own_name(), "wanted": _as_kept(definition)}
+        inner = {**task.stack, "name": task.generated_name(), "wanted": _as_stored(definition)}
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
         design = ResolvedTemplate(definition, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)
@@ -145,7 +145,7 @@ def _asking_later(value: Any) -> Any:
     return {"get_param": LATER} if value is UNKNOWN else value
 
 
-def _as_kept(definition: StackDefinition) -> Row:
+def _as_stored(definition: StackDefinition) -> Row:
     """Convert a definition to its stored form, keeping UNKNOWN, which JSON lacks."""
     environment = msgspec.structs.asdict(definition.environment)
     return {**msgspec.structs.asdict(definition), "environment": environment}
@@ -157,7 +157,7 @@ def _at(path: str, error: Refused) -> TemplateFault:
     return TemplateFault(f"{path}{between}{error.message}", kind=error.code)
 
 
-def _asked_by_conditions(raw: Any, *, is_within: bool = False) -> Iterator[str]:
+def _condition_strings(raw: Any, *, is_within: bool = False) -> Iterator[str]:
     """Yield all strings in a template's named and inline conditions.
 
     They include the names of the parameters that the conditions use.
@@ -166,11 +166,11 @@ def _asked_by_conditions(raw: Any, *, is_within: bool = False) -> Iterator[str]:
         yield raw
     elif isinstance(raw, list):
         for item in raw:
-            yield from _asked_by_conditions(item, is_within=is_within)
+            yield from _condition_strings(item, is_within=is_within)
     elif isinstance(raw, dict):
         for key, item in raw.items():
             if key in IFS and isinstance(item, list):
-                yield from _asked_by_conditions(item[:1], is_within=True)
-                yield from _asked_by_conditions(item[1:], is_within=is_within)
+                yield from _condition_strings(item[:1], is_within=True)
+                yield from _condition_strings(item[1:], is_within=is_within)
             else:
-                yield from _asked_by_conditions(item, is_within=is_within or key in CONDITIONS)
+                yield from _condition_strings(item, is_within=is_within or key in CONDITIONS)

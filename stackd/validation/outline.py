@@ -21,7 +21,7 @@ from stackd.template.definition import ResolvedTemplate
 from stackd.template.functions import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parsed
-from stackd.validation.preview import shown
+from stackd.validation.preview import to_preview_value
 
 NOBODY = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
@@ -49,7 +49,7 @@ class ResourceBudget:
             raise TemplateFault(text, kind="RequestLimitExceeded")
         self._taken.append(design)
         self._written += weight([resource.properties for resource in design.resources.values()])
-        if self._written + sum(template.made_chars for template in self._taken) > CHARS_MAX:
+        if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
             text = "The stacks within it are too much for one answer."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
@@ -67,13 +67,13 @@ def within(
     row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
     row |= {"physical_id": None, "data": {}}
     try:
-        definition = kind.wanted(ResourceContext(service, stack, row, shown(properties)))
+        definition = kind.wanted(ResourceContext(service, stack, row, to_preview_value(properties)))
         files = stacks.load_definition(stack["wanted"]).files
         environment = definition.environment
         # Undeclared parameters are rejected at creation.
         declared = parsed(definition.template).parameters
         values = {key: value for key, value in environment.parameters.items() if key in declared}
-        later = [key for key, value in values.items() if value == shown(UNKNOWN)]
+        later = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=values)
         definition = msgspec.structs.replace(definition, files=files, environment=environment)
         inner = {
@@ -136,7 +136,7 @@ def _outline(
                 "stack_identity": {**identity, "path": ""},
                 "resource_identity": {**identity, "path": f"/resources/{name}"},
                 "required_by": sorted(users[name]),
-                "properties": shown(properties),
+                "properties": to_preview_value(properties),
                 "attributes": dict.fromkeys(kind.attributes),
                 "metadata": {},
                 **({"parent_resource": parent} if parent else {}),

@@ -29,13 +29,13 @@ UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (
 )
 
 
-def shown(value: Any) -> Any:
+def to_preview_value(value: Any) -> Any:
     """Return `value` as JSON data, with UNKNOWN replaced by "<known later>"."""
     if value is UNKNOWN:
         return "<known later>"
     if isinstance(value, dict):
-        return {name: shown(item) for name, item in value.items()}
-    return [shown(item) for item in value] if isinstance(value, list) else value
+        return {name: to_preview_value(item) for name, item in value.items()}
+    return [to_preview_value(item) for item in value] if isinstance(value, list) else value
 
 
 def changes(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
@@ -57,7 +57,7 @@ def foresee(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
     """
     kind, after = kind_of(row["kind"], row["name"]), {**row, "attributes": attributes}
     data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
-    design.know([{**after, "status": COMPLETE, "data": data}])
+    design.add_resource_data([{**after, "status": COMPLETE, "data": data}])
 
 
 def steps(
@@ -81,7 +81,7 @@ def steps(
             {"resource_name": name, "resource_type": design.resources[name].type},
         )
         if row is None or row["action"] == INIT:
-            result[ADDED].append({**entry, "properties": shown(after)})
+            result[ADDED].append({**entry, "properties": to_preview_value(after)})
             continue
         check_external(target, row)
         entry |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
@@ -92,14 +92,18 @@ def steps(
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
             entry["restricted"] = action  # The update would fail at this resource.
         if not is_same:
-            result[REPLACED].append({**entry, "properties": shown(after), "because": sorted(other)})
+            result[REPLACED].append(
+                {**entry, "properties": to_preview_value(after), "because": sorted(other)}
+            )
             continue
         row = {**row, "kind": target, "type": design.resources[name].type}
         is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
-        foresee(design, row, kind.foretold(attributes, after, other) if is_due else attributes)
+        foresee(
+            design, row, kind.preview_attributes(attributes, after, other) if is_due else attributes
+        )
         result[UPDATED if is_due else UNCHANGED].append(
-            {**entry, "properties": shown(after), "because": sorted(other)}
+            {**entry, "properties": to_preview_value(after), "because": sorted(other)}
         )
         if is_due and isinstance(kind, Nested):
             yield row, kind, after

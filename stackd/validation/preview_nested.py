@@ -37,11 +37,11 @@ async def levels(service: Service, stack: Row, room: ResourceBudget) -> list[Lev
         Unavailable: A service is unavailable.
     """
     result: list[Level] = []
-    await _look_into(service, stack, room, Expressions(), result)
+    await _preview_stack(service, stack, room, Expressions(), result)
     return result
 
 
-async def _look_into(
+async def _preview_stack(
     service: Service, stack: Row, room: ResourceBudget, evaluate: Evaluate, result: list[Level]
 ) -> ResolvedTemplate:
     """Append a stack's changes and return its template with predicted attributes.
@@ -79,7 +79,7 @@ async def _look_into(
         # These determine the nested stack's rights.
         inner |= {name: stack[name] for name in ("user_id", "action")}
         inner = stacks.with_files(inner, stack["wanted"]["files"])
-        within = await _look_into(service, inner, room, evaluate, result)
+        within = await _preview_stack(service, inner, room, evaluate, result)
         preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
     return design
 
@@ -98,7 +98,7 @@ async def _unchanged_references(
             task = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.unchanged(task, target, properties)
     if result:
-        design.afresh(design.evaluate)  # The preview evaluates the same properties again.
+        design.reset_budget(design.evaluate)  # The preview evaluates the same properties again.
     return result
 
 

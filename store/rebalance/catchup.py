@@ -25,7 +25,7 @@ from objectd import wire
 from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.registers import Register, Registers
-from store.repair.peers import newest_known, reach, share_generation
+from store.repair.peers import newest_common_floor, reach, share_generation
 from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
@@ -149,18 +149,18 @@ class CatchUp:
         stage = max(row.stage for row in rows if row is not None)
         joiner_row = joiner_ranges.get(range_id)
         if joiner_row is None or joiner_row.stage < stage:
-            await self._ask(
+            await self._call(
                 partition.joiner,
                 wire.FENCE,
                 wire.encode(wire.Fence(range_id, stage, wire.ANY_CONFIG)),
             )
         floor = max(row.floor for row in rows if row is not None)
-        common_floor = newest_known(row.floor for row in rows if row is not None)
+        common_floor = newest_common_floor(row.floor for row in rows if row is not None)
         for target, row in zip((*fenced, partition.joiner), (*rows, joiner_row), strict=True):
             if floor > (ZERO if row is None else row.floor):
                 had = b"" if target is partition.joiner else common_floor
                 call = wire.Floor(range_id, wire.ANY_CONFIG, floor, had)
-                await self._ask(target, wire.FLOOR, wire.encode(call))
+                await self._call(target, wire.FLOOR, wire.encode(call))
         alike = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
         if partition.majority(len(alike)):
             return
@@ -241,7 +241,7 @@ class CatchUp:
         read = wire.Read(
             register.range_id, register.name, wire.ANY_STAGE, wire.WANT_ALL, wire.ANY_CONFIG
         )
-        frame = await self._ask(sources[0], wire.READ, wire.encode(read))
+        frame = await self._call(sources[0], wire.READ, wire.encode(read))
         state = wire.decode_held(frame.head)
         if state.ballot != ballot or wire.digest_of(frame.body) != state.digest:
             # The record has just changed, or is unreadable at that source.
@@ -267,16 +267,18 @@ class CatchUp:
         reply = await reach(joiner.link, wire.ACCEPT, joiner.device, head, body)
         if reply.status == wire.OK:
             return
-        if reply.status != wire.REFUSED or await self._held(joiner, register) < ballot:
+        if reply.status != wire.REFUSED or await self._stored_ballot(joiner, register) < ballot:
             await share_generation(joiner, sources[0])
             # A floor or a generation rose meanwhile, so retry later.
             raise NotYet(partition.number)
 
-    async def _held(self, target: Target, register: Register) -> bytes:
+    async def _stored_ballot(self, target: Target, register: Register) -> bytes:
         """Return a device's ballot for a name, which a joint decision may have raised."""
         range_id, name, _ = register
         read = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
-        return wire.decode_held((await self._ask(target, wire.READ, wire.encode(read))).head).ballot
+        return wire.decode_held(
+            (await self._call(target, wire.READ, wire.encode(read))).head
+        ).ballot
 
     # -- Calls ------------------------------------------------------------------------------------
 
@@ -292,7 +294,7 @@ class CatchUp:
         while True:
             head = wire.encode(wire.RangesCall(after, RANGES_PAGE, partition, counted))
             try:
-                frame = await self._ask(target, wire.RANGES, head)
+                frame = await self._call(target, wire.RANGES, head)
             except Unavailable:
                 return None
             page = wire.decode_ranges(frame.body)
@@ -316,11 +318,11 @@ class CatchUp:
             reverse=False,
             dead=True,
         )
-        frame = await self._ask(target, wire.LIST, wire.encode(call))
+        frame = await self._call(target, wire.LIST, wire.encode(call))
         page: wire.Page[object] = wire.page_decoder(object).decode(frame.body)
         return page
 
-    async def _ask(self, target: Target, operation: int, head: bytes) -> Frame:
+    async def _call(self, target: Target, operation: int, head: bytes) -> Frame:
         """Call a device that must obey the joint epoch or a later one.
 
         Raises:

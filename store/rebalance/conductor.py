@@ -50,7 +50,7 @@ class RingRepository(Protocol):
         """Store an epoch durably, which puts it in force. May raise OSError or Conflict."""
         ...
 
-    def keep(self, epoch: Epoch) -> None:
+    def store(self, epoch: Epoch) -> None:
         """Store an epoch that is in force but missing from the primary node's disk.
 
         May raise OSError or Conflict.
@@ -131,14 +131,14 @@ class Conductor:
             self._cluster.install(newest)
         epoch = self._cluster.epoch
         if epoch.number > newest.number:
-            self._keeper.keep(epoch)
-        await self._tell_everybody(epoch)
+            self._keeper.store(epoch)
+        await self._broadcast_ring(epoch)
         if not epoch.joint and not self._keeper.active:
             self._silent_since_s = {}
             return Progress(epoch.number, False, 0, IDLE, 0, idle=True)
         tables = await fetch_all(self._cluster.targets)
         self._note_silence(epoch, tables)
-        if not tables or self._heard_of_newer(epoch):
+        if not tables or self._has_newer_peer(epoch):
             return Progress(epoch.number, epoch.joint, 0, IDLE, len(self._cluster.targets))
         if epoch.joint:
             return await self._join(epoch, tables)
@@ -176,7 +176,7 @@ class Conductor:
             for device in left_out & tables.keys()
         )
 
-    def _heard_of_newer(self, epoch: Epoch) -> bool:
+    def _has_newer_peer(self, epoch: Epoch) -> bool:
         """Return True if a device has a newer ring, so this one must decide nothing.
 
         This happens after the primary node's disk is restored from an older copy. The newer ring
@@ -241,7 +241,7 @@ class Conductor:
         kind = "joint" if epoch.joint else "stable"
         log.info("published %s epoch %d", kind, epoch.number)
 
-    async def _tell_everybody(self, epoch: Epoch) -> None:
+    async def _broadcast_ring(self, epoch: Epoch) -> None:
         """Send the ring to every node that lacks it, including idle nodes."""
         behind = {
             target.link.address: target.link

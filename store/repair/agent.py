@@ -19,7 +19,7 @@ from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.repair.blobs import BlobRepair
-from store.repair.peers import ask
+from store.repair.peers import call_for_body
 from store.repair.plan import Table, moving_pieces, piece_work, range_work
 from store.repair.registers import Compared, RegisterRepair
 from store.repair.resync import relearn
@@ -58,7 +58,7 @@ class Healed(NamedTuple):
     put_off: int
 
 
-async def one_pass(
+async def run_repair_pass(
     cluster: Cluster,
     store: ClusterStore,
     pace: Throttle,
@@ -93,20 +93,20 @@ async def one_pass(
                 for partition, differing in work[start : start + PARTITIONS_AT_ONCE]
             ]
             complete &= all(await asyncio.gather(*pulling))
-    await _forget_strays(epoch, tables, local_targets)
+    await _drop_stray_ranges(epoch, tables, local_targets)
     fills, gives = piece_work(epoch, tables, [target.device for target in local_targets])
     if not moving:
         moved = moving_pieces(epoch)
         fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]
         gives = [handoff for handoff in gives if (handoff.policy, handoff.partition) not in moved]
     await pieces.fill(fills)
-    complete &= await pieces.give(gives)
+    complete &= await pieces.release_handoffs(gives)
     return PassResult(
         registers.copied, pieces.restored, pieces.taken_home, complete, pieces.put_off
     )
 
 
-async def _forget_strays(
+async def _drop_stray_ranges(
     epoch: Epoch, tables: Mapping[int, Table], local_targets: Sequence[Target]
 ) -> None:
     """Request that devices drop ranges that moved away. Each device verifies this."""
@@ -117,7 +117,7 @@ async def _forget_strays(
                 continue
             head = wire.encode(wire.ForgetRanges(partition, epoch.number))
             try:
-                await ask(device.link, wire.FORGET_RANGES, device.device, head)
+                await call_for_body(device.link, wire.FORGET_RANGES, device.device, head)
             except RingstackError as error:
                 log.debug("strays of device %d: %s", device.device, error.message)
                 break
@@ -148,7 +148,7 @@ async def heal(
         if local is not None and device.device not in local:
             continue
         try:
-            body = await ask(device.link, wire.DAMAGES, device.device, head)
+            body = await call_for_body(device.link, wire.DAMAGES, device.device, head)
             damages = wire.decode_damages(body)
             await pieces.heal(device, damages.pieces)
             for lost in damages.registers:
@@ -193,7 +193,7 @@ class Agent:
     async def _pass_often(self) -> None:
         while True:
             await self._rest()
-            done = await one_pass(
+            done = await run_repair_pass(
                 self._cluster,
                 self._store,
                 self.pace,
@@ -253,7 +253,7 @@ class Agent:
                     self._compared.clear()
                     continue
                 try:
-                    body = await ask(target.link, wire.STATUS, target.device, b"")
+                    body = await call_for_body(target.link, wire.STATUS, target.device, b"")
                 except RingstackError:
                     continue
                 for status in wire.decode_status(body):

@@ -22,8 +22,8 @@ from store.cluster import Cluster, Target
 from store.layout import WHOLE, layout_with
 from store.record import Extent
 from store.repair.locality import Nearness
-from store.repair.peers import answer, ask
-from store.repair.plan import Fill, Give
+from store.repair.peers import answer, call_for_body
+from store.repair.plan import Fill, Release
 from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.repair")
@@ -84,7 +84,10 @@ class BlobRepair:
                 self.put_off += 1
                 continue
             for piece in missing:
-                if fill.piece not in piece.holders and min(self._to_make(piece)) != fill.piece:
+                if (
+                    fill.piece not in piece.holders
+                    and min(self._fragments_to_rebuild(piece)) != fill.piece
+                ):
                     later.append(piece)
                 else:
                     yield piece
@@ -133,12 +136,12 @@ class BlobRepair:
             missing_by_blob.values(), key=lambda entry: sum(map(len, entry.holders.values()))
         )
 
-    async def _walk(self, target: Target, where: Fill | Give) -> AsyncIterator[wire.BlobRow]:
+    async def _walk(self, target: Target, where: Fill | Release) -> AsyncIterator[wire.BlobRow]:
         """Yield the pieces that a device holds for one policy and partition."""
         after = b""
         while True:
             call = wire.BlobsCall(after, BLOBS_PAGE, where.partition, where.policy)
-            body = await ask(target.link, wire.BLOBS, target.device, wire.encode(call))
+            body = await call_for_body(target.link, wire.BLOBS, target.device, wire.encode(call))
             page = wire.decode_blobs(body)
             for row in page:
                 if (row.fragment == WHOLE) == (where.piece == WHOLE):
@@ -160,13 +163,15 @@ class BlobRepair:
                 self.restored += 1
             else:
                 await self._pace.spend(missing.total)
-                rebuilt_count = await self._blobs.rebuild(missing.extent, self._to_make(missing))
+                rebuilt_count = await self._blobs.rebuild(
+                    missing.extent, self._fragments_to_rebuild(missing)
+                )
                 self.restored += rebuilt_count
         except NOT_YET as error:
             log.info("a piece could not be restored yet: %s", error)
             self.put_off += 1
 
-    def _to_make(self, missing: _Missing) -> dict[int, Target]:
+    def _fragments_to_rebuild(self, missing: _Missing) -> dict[int, Target]:
         """Return the primaries known to lack a fragment of the stripe, by number."""
         fill = missing.fill
         policy = self._placement.policies[fill.policy]
@@ -216,7 +221,7 @@ class BlobRepair:
 
     # -- Removing handoffs ------------------------------------------------------------------------
 
-    async def give(self, gives: Iterable[Give]) -> bool:
+    async def release_handoffs(self, gives: Iterable[Release]) -> bool:
         """Drop pieces that local devices hold for partitions they are not primary for.
 
         Return False if a required device did not respond. The affected pieces then stay in place.
@@ -224,25 +229,25 @@ class BlobRepair:
         complete = True
         for give in gives:
             try:
-                await self._give(give)
+                await self._release_partition(give)
             except Unavailable as error:
                 log.debug("hand-offs: %s", error.message)
                 complete = False
         return complete
 
-    async def _give(self, give: Give) -> None:
+    async def _release_partition(self, give: Release) -> None:
         source = self._targets[give.device]
         page: list[bytes] = []
         async for row in self._walk(source, give):
             if row.fragment == give.piece:
                 page.append(row.blob)
             if len(page) >= BLOBS_PAGE:
-                await self._give_up(source, give, page)
+                await self._release_pieces(source, give, page)
                 page = []
         if page:
-            await self._give_up(source, give, page)
+            await self._release_pieces(source, give, page)
 
-    async def _give_up(self, source: Target, give: Give, blobs: Sequence[bytes]) -> None:
+    async def _release_pieces(self, source: Target, give: Release, blobs: Sequence[bytes]) -> None:
         policy, epoch = self._placement.policies[give.policy], self._placement.epoch.number
         safe = set(blobs)
         for piece, target in self._homes(policy, blobs[0], give.piece):
@@ -255,7 +260,7 @@ class BlobRepair:
             }
         if safe and self._cluster.placement is self._placement:
             call = wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
-            await ask(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
+            await call_for_body(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
             self.taken_home += len(safe)
 
     @staticmethod

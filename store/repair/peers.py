@@ -39,7 +39,7 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
     raise Unavailable("NoAnswer", f"device {device} does not answer")
 
 
-async def ask(link: Link, operation: int, device: int, head: bytes) -> bytes | memoryview:
+async def call_for_body(link: Link, operation: int, device: int, head: bytes) -> bytes | memoryview:
     """Call a device and return the response body. Raise Unavailable on failure."""
     return (await answer(link, operation, device, head)).body
 
@@ -52,7 +52,7 @@ async def answer(link: Link, operation: int, device: int, head: bytes) -> Frame:
     return frame
 
 
-def newest_known(floors: Iterable[bytes]) -> bytes:
+def newest_common_floor(floors: Iterable[bytes]) -> bytes:
     """Return the newest range floor that every replica has had, or b"" if none."""
     return max(filter(is_had_by_all, floors), default=b"")
 

@@ -46,7 +46,7 @@ class Fill(NamedTuple):
     spare: int
 
 
-class Give(NamedTuple):
+class Release(NamedTuple):
     """A task to remove a partition's misplaced pieces from a device."""
 
     policy: int
@@ -67,7 +67,7 @@ def moving_pieces(epoch: Epoch) -> set[tuple[int, int]]:
 
 def piece_work(
     epoch: Epoch, tables: Mapping[int, Table], local_devices: Iterable[int]
-) -> tuple[list[Fill], list[Give]]:
+) -> tuple[list[Fill], list[Release]]:
     """Return the fill and removal tasks for `local_devices`, most urgent first."""
     policies = {policy.id: policy for policy in epoch.policies}
     local = set(local_devices)
@@ -76,7 +76,7 @@ def piece_work(
         for (policy_id, partition, piece), row in table.pieces.items():
             rows_by_partition[policy_id, partition, piece == WHOLE][device, piece] = row
     fills: list[Fill] = []
-    gives: list[Give] = []
+    gives: list[Release] = []
     for (policy_id, partition, is_full_copy), rows in rows_by_partition.items():
         policy = policies.get(policy_id)
         if policy is None:
@@ -84,7 +84,7 @@ def piece_work(
         view = _Partition(epoch, policy, partition, whole=is_full_copy, rows=rows, tables=tables)
         fills += view.fills(local)
         gives += [
-            Give(policy_id, partition, device, piece)
+            Release(policy_id, partition, device, piece)
             for device, piece in sorted(view.misplaced)
             if device in local
         ]

@@ -21,7 +21,7 @@ from core.rpc.frame import Frame
 from objectd import wire
 from store.cluster import Cluster, Target
 from store.registers import Register, Registers
-from store.repair.peers import ask, newest_known, reach, share_generation
+from store.repair.peers import call_for_body, newest_common_floor, reach, share_generation
 from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
@@ -71,7 +71,9 @@ class RegisterRepair:
         after = b""
         while True:
             head = wire.encode(wire.RangesCall(after, RANGES_PAGE, partition))
-            page = wire.decode_ranges(await ask(peer.link, wire.RANGES, peer.device, head))
+            page = wire.decode_ranges(
+                await call_for_body(peer.link, wire.RANGES, peer.device, head)
+            )
             await self._compare(device, peer, page)
             if len(page) < RANGES_PAGE:
                 return
@@ -92,7 +94,7 @@ class RegisterRepair:
                 best = state.ballot, peer
         if best is not None:
             stats = wire.encode(wire.StatsCall([lost.range_id], [wire.ANY_CONFIG]))
-            body = await ask(best[1].link, wire.STATS, best[1].device, stats)
+            body = await call_for_body(best[1].link, wire.STATS, best[1].device, stats)
             register = register._replace(stage=wire.decode_stats(body)[0].stage)
             if best[0] == ZERO:
                 # No other replica has a record. It was never chosen, or was a tombstone that all
@@ -108,19 +110,21 @@ class RegisterRepair:
         head = wire.encode(
             wire.StatsCall([row.range_id for row in peer_rows], [wire.ANY_CONFIG] * len(peer_rows))
         )
-        local_rows = wire.decode_stats(await ask(device.link, wire.STATS, device.device, head))
+        local_rows = wire.decode_stats(
+            await call_for_body(device.link, wire.STATS, device.device, head)
+        )
         differing = []
         for local_row, row in zip(local_rows, peer_rows, strict=True):
             if row.stage > local_row.stage:
                 fence = wire.encode(wire.Fence(row.range_id, row.stage, wire.ANY_CONFIG))
-                await ask(device.link, wire.FENCE, device.device, fence)
+                await call_for_body(device.link, wire.FENCE, device.device, fence)
             if row.floor > local_row.floor:
                 moves = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
-                common_floor = b"" if moves else newest_known([row.floor])
+                common_floor = b"" if moves else newest_common_floor([row.floor])
                 floor = wire.encode(
                     wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
                 )
-                await ask(device.link, wire.FLOOR, device.device, floor)
+                await call_for_body(device.link, wire.FLOOR, device.device, floor)
             if row.digest != local_row.digest:
                 differing.append(row)
         differing = await self._due(device, peer, differing)
@@ -139,7 +143,9 @@ class RegisterRepair:
             return differing
         await asyncio.sleep(LOOK_AGAIN_S)
         call = wire.StatsCall([row.range_id for row in recent], [wire.ANY_CONFIG] * len(recent))
-        now = wire.decode_stats(await ask(peer.link, wire.STATS, peer.device, wire.encode(call)))
+        now = wire.decode_stats(
+            await call_for_body(peer.link, wire.STATS, peer.device, wire.encode(call))
+        )
         written = {
             row.range_id for row, then in zip(recent, now, strict=True) if then.digest != row.digest
         }
@@ -204,7 +210,7 @@ class RegisterRepair:
             digest_only=alone,
             dead=True,
         )
-        body = await ask(target.link, wire.LIST, target.device, wire.encode(call))
+        body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))
         page: wire.Page[object] = PAGE.decode(body)
         await self._pace.spend(len(page.rows) * ROW_BYTES, registers=True)
         return page
@@ -283,20 +289,20 @@ class RegisterRepair:
         Raises:
             Unavailable: The replica does not respond.
         """
-        frame = await _ask_for(target, register, wire.WANT_BALLOT)
+        frame = await _send_read(target, register, wire.WANT_BALLOT)
         if frame.status != wire.OK and not (frame.status == wire.CORRUPT and frame.head):
             raise _silent()
         return wire.decode_held(frame.head)
 
     @staticmethod
     async def _read(target: Target, register: Register, want: int) -> Frame:
-        frame = await _ask_for(target, register, want)
+        frame = await _send_read(target, register, want)
         if frame.status != wire.OK:
             raise _silent()
         return frame
 
 
-async def _ask_for(target: Target, register: Register, want: int) -> Frame:
+async def _send_read(target: Target, register: Register, want: int) -> Frame:
     range_id, name, _ = register
     read = wire.Read(range_id, name, wire.ANY_STAGE, want, wire.ANY_CONFIG)
     return await reach(target.link, wire.READ, target.device, wire.encode(read))

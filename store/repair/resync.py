@@ -22,7 +22,7 @@ from objectd import wire
 from store.cluster import Cluster, Target
 from store.rebalance.catchup import CatchUp, Member, NotYet, Rows
 from store.registers import Register, Registers
-from store.repair.peers import ask
+from store.repair.peers import call_for_body
 from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.repair")
@@ -48,7 +48,7 @@ async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device
         if cluster.epoch is not epoch:
             return False
         head = wire.encode(wire.Relearned(doubt))
-        await ask(device.link, wire.RELEARNED, device.device, head)
+        await call_for_body(device.link, wire.RELEARNED, device.device, head)
     except RingstackError as error:
         log.info("device %d is still in doubt: %s", device.device, error.message)
         return False
@@ -63,7 +63,7 @@ async def _doubts(target: Target) -> dict[int, int]:
     Raises:
         Unavailable: The process does not respond.
     """
-    statuses = wire.decode_status(await ask(target.link, wire.STATUS, target.device, b""))
+    statuses = wire.decode_status(await call_for_body(target.link, wire.STATUS, target.device, b""))
     return {status.device: status.doubt for status in statuses}
 
 
@@ -180,11 +180,11 @@ class Relearning(CatchUp):
         strays = [
             (row.name.encode(), row.ballot) for row in rows if clock_of(row.ballot) <= self._doubt
         ]
-        if strays and await self._are_whole(partition, responders):
+        if strays and await self._has_intact_majority(partition, responders):
             head = wire.encode(wire.Relearned(self._doubt, range_id, strays))
-            await self._ask(self._device, wire.RELEARNED, head)
+            await self._call(self._device, wire.RELEARNED, head)
 
-    async def _are_whole(self, partition: Member, responders: Sequence[Target]) -> bool:
+    async def _has_intact_majority(self, partition: Member, responders: Sequence[Target]) -> bool:
         """Return True if a majority was free of doubt before and after listing rows.
 
         Raises:

@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 from core.errors import Unavailable
 from objectd import wire
 from store.cluster import Target
-from store.repair.peers import ask
+from store.repair.peers import call_for_body
 from store.repair.plan import Table
 
 PAGE_ROWS = 5000
@@ -53,7 +53,7 @@ async def _rows(
     rows: list[R] = []
     while True:
         head = wire.encode(wire.PartitionsCall(rows[-1].key if rows else b"", PAGE_ROWS))
-        page = decode(await ask(target.link, operation, target.device, head))
+        page = decode(await call_for_body(target.link, operation, target.device, head))
         rows += page
         if len(page) < PAGE_ROWS:
             return rows

@@ -27,7 +27,7 @@ URGENT_REST_FACTOR = 3  # Urgent passes spend at most a quarter of the time scan
 RATE_BYTES_S = 8 * 1024 * 1024
 
 
-async def run_for_ever(cluster: Cluster, node: str) -> None:
+async def run_forever(cluster: Cluster, node: str) -> None:
     """Run both collectors forever, while this node has the ring's first device.
 
     One runner is enough. Two concurrent runners only postpone each other.

@@ -55,7 +55,7 @@ class Swept(NamedTuple):
     problem: str = ""
 
 
-class _Seen(msgspec.Struct, gc=False):
+class _Candidate(msgspec.Struct, gc=False):
     """A blob that may be dropped, with the devices that list it."""
 
     devices: list[int]
@@ -135,29 +135,29 @@ class Orphans:
         self._targets = {target.device: target for target in self._cluster.targets}
         states = {}
         for target in self._targets.values():
-            frame = await self._ask(target, wire.GENERATION)
+            frame = await self._call(target, wire.GENERATION)
             states[target.device] = wire.decode_generation(frame.head)
-            self._cluster.heard(states[target.device].number)
+            self._cluster.observe_generation(states[target.device].number)
         return states
 
     async def _begin(self) -> None:
         states = (await self._states()).values()
         number = _unfinished(states) or max(state.number for state in states) + 1
         for target in self._targets.values():
-            frame = await self._ask(target, wire.BEGIN_SWEEP, wire.SweepCall(number))
+            frame = await self._call(target, wire.BEGIN_SWEEP, wire.SweepCall(number))
             state = wire.decode_generation(frame.head)
             if state.number != number or not state.whole:
                 self._generation = number
                 await self._end()
                 raise Unavailable("NotWhole", f"device {target.device} cannot tell what it held")
         self._generation = number
-        self._cluster.heard(number)
+        self._cluster.observe_generation(number)
 
     async def _end(self) -> None:
         for target in self._targets.values():
-            await self._ask(target, wire.END_SWEEP, wire.SweepCall(self._generation))
+            await self._call(target, wire.END_SWEEP, wire.SweepCall(self._generation))
 
-    async def _ask(
+    async def _call(
         self, target: Target, operation: int, call: msgspec.Struct | None = None
     ) -> Frame:
         """Call a device, raising Unavailable unless it replies OK from the same ring."""
@@ -179,16 +179,16 @@ class Orphans:
             old, after = await self._slice(after)
             self.looked_at += len(old)
             if old:
-                await self._spare_named(old)
+                await self._exclude_referenced(old)
             if old:
                 await self._drop(old)
             if not after:
                 return
 
-    async def _slice(self, after: bytes) -> tuple[dict[bytes, _Seen], bytes]:
+    async def _slice(self, after: bytes) -> tuple[dict[bytes, _Candidate], bytes]:
         """Return the next blobs that are old on every device, and the following cursor."""
         limit = max(1, self._slice_blobs // max(1, len(self._targets)))
-        candidates: dict[bytes, _Seen] = {}
+        candidates: dict[bytes, _Candidate] = {}
         young: set[bytes] = set()
         ends: list[Place] = []
         for target in self._targets.values():
@@ -209,19 +209,21 @@ class Orphans:
         target: Target,
         after: bytes,
         limit: int,
-        candidates: dict[bytes, _Seen],
+        candidates: dict[bytes, _Candidate],
         young: set[bytes],
     ) -> Place | None:
         """Add a device's blobs; return where the listing stopped, or None at its end."""
         count = 0
         while True:
-            frame = await self._ask(target, wire.BLOBS, wire.BlobsCall(after, BLOBS_PAGE, bad=True))
+            frame = await self._call(
+                target, wire.BLOBS, wire.BlobsCall(after, BLOBS_PAGE, bad=True)
+            )
             page = wire.decode_blobs(frame.body)
             for row in page:
                 if row.stamp >= self._generation - 1 and not self._careless:
                     young.add(row.blob)
                 else:
-                    candidate = candidates.setdefault(row.blob, _Seen([]))
+                    candidate = candidates.setdefault(row.blob, _Candidate([]))
                     if target.device not in candidate.devices:
                         candidate.devices.append(target.device)
             count += len(page)
@@ -237,7 +239,7 @@ class Orphans:
 
     # -- Marking ----------------------------------------------------------------------------------
 
-    async def _spare_named(self, old: dict[bytes, _Seen]) -> None:
+    async def _exclude_referenced(self, old: dict[bytes, _Candidate]) -> None:
         """Remove from `old` every blob that a record references.
 
         Raises:
@@ -255,7 +257,7 @@ class Orphans:
         after = b""
         while True:
             call = wire.NamingCall(self._generation, replaced, after)
-            frame = await self._ask(target, wire.NAMING, call)
+            frame = await self._call(target, wire.NAMING, call)
             page = wire.decode_naming(frame.body)
             yield page.rows
             await self._pace.spend(sum(len(row.meta) for row in page.rows) + META_BYTES)
@@ -265,7 +267,7 @@ class Orphans:
 
     # -- Dropping ---------------------------------------------------------------------------------
 
-    async def _drop(self, orphans: dict[bytes, _Seen]) -> None:
+    async def _drop(self, orphans: dict[bytes, _Candidate]) -> None:
         """Drop the orphans from each device, unless they were touched since the listing."""
         await self._states_again()
         by_device: dict[int, list[bytes]] = {}
@@ -278,13 +280,13 @@ class Orphans:
         for device, blobs in by_device.items():
             for start in range(0, len(blobs), DROP_IDS):
                 call = wire.DropBlobs(blobs[start : start + DROP_IDS], below)
-                await self._ask(self._targets[device], wire.DROP_BLOBS, call)
+                await self._call(self._targets[device], wire.DROP_BLOBS, call)
         self.dropped += len(orphans)
 
     async def _states_again(self) -> None:
         """Check that every device still has the ring that the pass began with."""
         for target in self._targets.values():
-            await self._ask(target, wire.GENERATION)
+            await self._call(target, wire.GENERATION)
 
 
 def _unfinished(states: Collection[wire.GenerationState]) -> int | None:
@@ -297,7 +299,7 @@ def _unfinished(states: Collection[wire.GenerationState]) -> int | None:
     return number if number and is_intact else None
 
 
-async def _spare(old: dict[bytes, _Seen], meta: bytes) -> None:
+async def _spare(old: dict[bytes, _Candidate], meta: bytes) -> None:
     for number, extent in enumerate(names.blobs_of(meta), 1):
         old.pop(extent.blob, None)
         if number % NAMED_AT_ONCE == 0:

@@ -27,7 +27,7 @@ from core.errors import RingstackError, Unavailable
 from core.limits import LINEAGE_WINDOW_US
 from objectd import wire
 from store.cluster import Cluster, Target
-from store.repair.peers import ask, newest_known, reach
+from store.repair.peers import call_for_body, newest_common_floor, reach
 from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.sweep")
@@ -85,7 +85,9 @@ class Tombstones:
         after, complete = b"", True
         while True:
             head = wire.encode(wire.RangesCall(after, RANGES_PAGE))
-            page = wire.decode_ranges(await ask(device.link, wire.RANGES, device.device, head))
+            page = wire.decode_ranges(
+                await call_for_body(device.link, wire.RANGES, device.device, head)
+            )
             range_ids = [row.range_id for row in page if self._first(row.range_id) == device.device]
             for range_id in await self._with_tombstones(device, range_ids):
                 try:
@@ -111,7 +113,7 @@ class Tombstones:
     @staticmethod
     async def _stats(device: Target, ranges: list[bytes]) -> list[wire.RangeStats]:
         head = wire.encode(wire.StatsCall(ranges, [wire.ANY_CONFIG] * len(ranges)))
-        return wire.decode_stats(await ask(device.link, wire.STATS, device.device, head))
+        return wire.decode_stats(await call_for_body(device.link, wire.STATS, device.device, head))
 
     async def _range(self, range_id: bytes) -> None:
         """Reclaim one range's old tombstones. Raise Unavailable if a replica is down."""
@@ -119,13 +121,13 @@ class Tombstones:
         if len(majority.sets) > 1:
             raise Unavailable("Moving", "the range is moving to other replicas")
         call = wire.StatsCall([range_id], [config])
-        stats_by_device = await self._ask_all(targets, wire.STATS, call, wire.decode_stats)
+        stats_by_device = await self._call_all(targets, wire.STATS, call, wire.decode_stats)
         floors = [row.floor for rows in stats_by_device.values() for row in rows]
-        floor, common_floor = min(floors), newest_known(floors)
+        floor, common_floor = min(floors), newest_common_floor(floors)
         after = b""
         while True:
             head = wire.encode(wire.TombstonesCall(range_id, config, after, EVERYTHING))
-            page = wire.decode_tombstones(await call_in_place(targets[0], wire.TOMBSTONES, head))
+            page = wire.decode_tombstones(await call_replica(targets[0], wire.TOMBSTONES, head))
             names = self._worth_it(page.rows)
             if names:
                 highest = max(ballot for _, ballot in names)
@@ -156,13 +158,13 @@ class Tombstones:
         return [(name, ballot) for name, ballot in names if old(clock_of(ballot))]
 
     async def _raise_floor(self, targets: Sequence[Target], call: wire.Floor) -> None:
-        await self._ask_all(targets, wire.FLOOR, call, bytes)
+        await self._call_all(targets, wire.FLOOR, call, bytes)
 
     async def _forget(self, targets: Sequence[Target], call: wire.RowsCall) -> None:
         for start in range(0, len(call.rows), NAMES_AT_ONCE):
             names = call.rows[start : start + NAMES_AT_ONCE]
             part = msgspec.structs.replace(call, rows=names)
-            presence_by_device = await self._ask_all(targets, wire.HOLDS, part, wire.decode_have)
+            presence_by_device = await self._call_all(targets, wire.HOLDS, part, wire.decode_have)
             everywhere = [
                 name
                 for position, name in enumerate(names)
@@ -171,7 +173,7 @@ class Tombstones:
             await self._pace.spend(NAME_BYTES * len(names))
             if everywhere:
                 part = msgspec.structs.replace(call, rows=everywhere)
-                done = await self._ask_all(targets, wire.RECLAIM, part, wire.decode_count)
+                done = await self._call_all(targets, wire.RECLAIM, part, wire.decode_count)
                 self._names += max(done.values())
 
     def _all(self, answers: Iterable[bool]) -> bool:
@@ -182,7 +184,7 @@ class Tombstones:
             return sum(votes) * 2 > len(votes)
         return all(answers)
 
-    async def _ask_all(
+    async def _call_all(
         self,
         targets: Sequence[Target],
         operation: int,
@@ -196,7 +198,7 @@ class Tombstones:
         """
         head = wire.encode(call)
         answers = await asyncio.gather(
-            *(call_in_place(target, operation, head) for target in targets), return_exceptions=True
+            *(call_replica(target, operation, head) for target in targets), return_exceptions=True
         )
         failures = [result for result in answers if isinstance(result, BaseException)]
         allowed = 0
@@ -211,7 +213,7 @@ class Tombstones:
         }
 
 
-async def call_in_place(target: Target, operation: int, head: bytes) -> bytes | memoryview:
+async def call_replica(target: Target, operation: int, head: bytes) -> bytes | memoryview:
     """Call a replica and return the response body.
 
     Raises:

@@ -135,7 +135,7 @@ class Cloud:
         assert reply.status == 200, (path, reply.body)
         return reply.body
 
-    def _make(self, token: str, service: str, path: str, body: Any, *, key: str = "") -> Any:
+    def _create(self, token: str, service: str, path: str, body: Any, *, key: str = "") -> Any:
         """POST a resource; return the response under `key`, or under the body's key."""
         reply = self.call(token, "POST", service, path, body)
         assert reply.status in {200, 201, 202}, (path, reply.status, reply.body)
@@ -154,17 +154,17 @@ class Cloud:
         return str(reply.headers["X-Subject-Token"])
 
     def _domain(self, name: str) -> str:
-        domain = self._make(self.admin, "identity", "/v3/domains", {"domain": {"name": name}})
+        domain = self._create(self.admin, "identity", "/v3/domains", {"domain": {"name": name}})
         return str(domain["id"])
 
     def _project(self, name: str, domain: str) -> str:
         body = {"project": {"name": name, "domain_id": domain}}
-        return str(self._make(self.admin, "identity", "/v3/projects", body)["id"])
+        return str(self._create(self.admin, "identity", "/v3/projects", body)["id"])
 
     def _user(self, name: str, domain: str, project: str, role: str) -> tuple[str, str]:
         """Create a user with a role in a project; return its ID and a scoped token."""
         body = {"user": {"name": name, "domain_id": domain, "password": PASSWORD}}
-        user_id = str(self._make(self.admin, "identity", "/v3/users", body)["id"])
+        user_id = str(self._create(self.admin, "identity", "/v3/users", body)["id"])
         self._grant(f"/v3/projects/{project}/users/{user_id}", role)
         return user_id, self._login(name, PASSWORD, domain, {"project": {"id": project}})
 
@@ -194,7 +194,7 @@ class Cloud:
         rule = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
         body = {"application_credential": {"name": "one request", "access_rules": [rule]}}
         path = f"/v3/users/{self.user}/application_credentials"
-        credential = self._make(self.victim, "identity", path, body)
+        credential = self._create(self.victim, "identity", path, body)
         self._things["application_credential"] = str(credential["id"])
         self._things["access_rule"] = str(credential["access_rules"][0]["id"])
         proof = {"id": credential["id"], "secret": credential["secret"]}
@@ -209,7 +209,9 @@ class Cloud:
             "impersonation": True,
             "roles": [{"name": "reader"}],
         }
-        created_trust = self._make(self.victim, "identity", "/v3/OS-TRUST/trusts", {"trust": trust})
+        created_trust = self._create(
+            self.victim, "identity", "/v3/OS-TRUST/trusts", {"trust": trust}
+        )
         self._things["trust"] = str(created_trust["id"])
         self._things["other_user"] = other
         identity = {"methods": ["token"], "token": {"id": other_token}}

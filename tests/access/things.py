@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 PLACE = re.compile(r"<([a-z_0-9]+)>")
 
 
-class Thing(NamedTuple):
+class ResourceSpec(NamedTuple):
     """A request that creates a resource.
 
     `name` is the attribute that other requests use to refer to it. `ready` is the path that reports
@@ -39,53 +39,55 @@ TEMPLATE = {
 
 THINGS = {
     # Resources shared by the whole cloud.
-    "role": Thing("identity", "/v3/roles", {"role": {"name": "harmless"}}, by_admin=True),
-    "other_role": Thing("identity", "/v3/roles", {"role": {"name": "harmless too"}}, by_admin=True),
-    "region": Thing("identity", "/v3/regions", {"region": {"id": "far"}}, by_admin=True),
-    "service": Thing("identity", "/v3/services", {"service": {"type": "x"}}, by_admin=True),
-    "endpoint": Thing(
+    "role": ResourceSpec("identity", "/v3/roles", {"role": {"name": "harmless"}}, by_admin=True),
+    "other_role": ResourceSpec(
+        "identity", "/v3/roles", {"role": {"name": "harmless too"}}, by_admin=True
+    ),
+    "region": ResourceSpec("identity", "/v3/regions", {"region": {"id": "far"}}, by_admin=True),
+    "service": ResourceSpec("identity", "/v3/services", {"service": {"type": "x"}}, by_admin=True),
+    "endpoint": ResourceSpec(
         "identity",
         "/v3/endpoints",
         {"endpoint": {"service_id": "<service>", "interface": "public", "url": "http://x.test/"}},
         by_admin=True,
     ),
-    "policy": Thing(
+    "policy": ResourceSpec(
         "identity", "/v3/policies", {"policy": {"blob": "{}", "type": "x"}}, by_admin=True
     ),
-    "endpoint_group": Thing(
+    "endpoint_group": ResourceSpec(
         "identity",
         "/v3/OS-EP-FILTER/endpoint_groups",
         {"endpoint_group": {"name": "x", "filters": {"interface": "public"}}},
         by_admin=True,
     ),
-    "registered_limit": Thing(
+    "registered_limit": ResourceSpec(
         "identity",
         "/v3/registered_limits",
         {"registered_limits": [{**LIMIT, "default_limit": 1}]},
         by_admin=True,
     ),
-    "limit": Thing(
+    "limit": ResourceSpec(
         "identity",
         "/v3/limits",
         {"limits": [{**LIMIT, "project_id": "<project>", "resource_limit": 1}]},
         by_admin=True,
     ),
-    "aggregate": Thing(
+    "aggregate": ResourceSpec(
         "compute", "/v2.1/os-aggregates", {"aggregate": {"name": "x"}}, by_admin=True
     ),
-    "flavor": Thing(
+    "flavor": ResourceSpec(
         "compute",
         "/v2.1/flavors",
         {"flavor": {"name": "small", "ram": 128, "vcpus": 1, "disk": 1}},
         by_admin=True,
     ),
-    "external_network": Thing(
+    "external_network": ResourceSpec(
         "network",
         "/v2.0/networks",
         {"network": {"name": "outside", "router:external": True}},
         by_admin=True,
     ),
-    "external_subnet": Thing(
+    "external_subnet": ResourceSpec(
         "network",
         "/v2.0/subnets",
         {
@@ -97,10 +99,14 @@ THINGS = {
         },
         by_admin=True,
     ),
-    "volume_type": Thing("volume", "/v3/types", {"volume_type": {"name": "x"}}, by_admin=True),
-    "group_type": Thing("volume", "/v3/group_types", {"group_type": {"name": "x"}}, by_admin=True),
-    "qos": Thing("volume", "/v3/qos-specs", {"qos_specs": {"name": "x"}}, by_admin=True),
-    "namespace": Thing(
+    "volume_type": ResourceSpec(
+        "volume", "/v3/types", {"volume_type": {"name": "x"}}, by_admin=True
+    ),
+    "group_type": ResourceSpec(
+        "volume", "/v3/group_types", {"group_type": {"name": "x"}}, by_admin=True
+    ),
+    "qos": ResourceSpec("volume", "/v3/qos-specs", {"qos_specs": {"name": "x"}}, by_admin=True),
+    "namespace": ResourceSpec(
         "image",
         "/v2/metadefs/namespaces",
         {"namespace": "X", "visibility": "public"},
@@ -108,30 +114,30 @@ THINGS = {
         name="namespace",
     ),
     # Resources that the victim owns.
-    "group": Thing(
+    "group": ResourceSpec(
         "identity",
         "/v3/groups",
         {"group": {"name": "victims", "domain_id": "<domain>"}},
         by_admin=True,
     ),
-    "credential": Thing(
+    "credential": ResourceSpec(
         "identity",
         "/v3/credentials",
         {"credential": {"blob": "x", "type": "cert", "user_id": "<user>"}},
     ),
-    "ec2_credential": Thing(
+    "ec2_credential": ResourceSpec(
         "identity",
         "/v3/users/<user>/credentials/OS-EC2",
         {"tenant_id": "<project>"},
         name="access",
     ),
-    "network": Thing("network", "/v2.0/networks", {"network": {"name": "x"}}),
-    "subnet": Thing(
+    "network": ResourceSpec("network", "/v2.0/networks", {"network": {"name": "x"}}),
+    "subnet": ResourceSpec(
         "network",
         "/v2.0/subnets",
         {"subnet": {"network_id": "<network>", "ip_version": 4, "cidr": "10.9.0.0/24"}},
     ),
-    "port": Thing(
+    "port": ResourceSpec(
         "network",
         "/v2.0/ports",
         {
@@ -141,24 +147,24 @@ THINGS = {
             }
         },
     ),
-    "router": Thing(
+    "router": ResourceSpec(
         "network",
         "/v2.0/routers",
         {"router": {"external_gateway_info": {"network_id": "<external_network>"}}},
     ),
-    "router_interface": Thing(
+    "router_interface": ResourceSpec(
         "network",
         "/v2.0/routers/<router>/add_router_interface",
         {"subnet_id": "<subnet>"},
         method="PUT",
         name="port_id",
     ),
-    "floatingip": Thing(
+    "floatingip": ResourceSpec(
         "network",
         "/v2.0/floatingips",
         {"floatingip": {"floating_network_id": "<external_network>"}},
     ),
-    "port_forwarding": Thing(
+    "port_forwarding": ResourceSpec(
         "network",
         "/v2.0/floatingips/<floatingip>/port_forwardings",
         {
@@ -171,87 +177,87 @@ THINGS = {
             }
         },
     ),
-    "security_group": Thing(
+    "security_group": ResourceSpec(
         "network", "/v2.0/security-groups", {"security_group": {"name": "own"}}
     ),
-    "security_group_rule": Thing(
+    "security_group_rule": ResourceSpec(
         "network",
         "/v2.0/security-group-rules",
         {"security_group_rule": {"security_group_id": "<security_group>", "direction": "ingress"}},
     ),
-    "address_group": Thing(
+    "address_group": ResourceSpec(
         "network",
         "/v2.0/address-groups",
         {"address_group": {"name": "x", "addresses": ["10.0.0.0/24"]}},
     ),
-    "subnetpool": Thing(
+    "subnetpool": ResourceSpec(
         "network", "/v2.0/subnetpools", {"subnetpool": {"name": "x", "prefixes": ["10.8.0.0/16"]}}
     ),
-    "queued_image": Thing("image", "/v2/images", IMAGE),
-    "image": Thing(
+    "queued_image": ResourceSpec("image", "/v2/images", IMAGE),
+    "image": ResourceSpec(
         "image",
         "/v2/images",
         {**IMAGE, "tags": ["t"], "k": "v"},
         bytes="/v2/images/<image>/file",
     ),
-    "volume": Thing(
+    "volume": ResourceSpec(
         "volume",
         "/v3/volumes",
         {"volume": {"size": 1, "metadata": {"k": "v"}}},
         ready="/v3/volumes/<volume>",
     ),
-    "snapshot": Thing(
+    "snapshot": ResourceSpec(
         "volume",
         "/v3/snapshots",
         {"snapshot": {"volume_id": "<volume>", "metadata": {"k": "v"}}},
         ready="/v3/snapshots/<snapshot>",
     ),
-    "backup": Thing(
+    "backup": ResourceSpec(
         "volume",
         "/v3/backups",
         {"backup": {"volume_id": "<volume>"}},
         ready="/v3/backups/<backup>",
     ),
-    "given_volume": Thing(
+    "given_volume": ResourceSpec(
         "volume", "/v3/volumes", {"volume": {"size": 1}}, ready="/v3/volumes/<given_volume>"
     ),
-    "transfer": Thing(
+    "transfer": ResourceSpec(
         "volume", "/v3/volume-transfers", {"transfer": {"volume_id": "<given_volume>"}}
     ),
-    "used_volume": Thing(
+    "used_volume": ResourceSpec(
         "volume", "/v3/volumes", {"volume": {"size": 1}}, ready="/v3/volumes/<used_volume>"
     ),
-    "attachment": Thing(
+    "attachment": ResourceSpec(
         "volume",
         "/v3/attachments",
         {"attachment": {"volume_uuid": "<used_volume>", "instance_uuid": "<server>"}},
     ),
-    "volume_group": Thing(
+    "volume_group": ResourceSpec(
         "volume",
         "/v3/groups",
         {"group": {"name": "x", "group_type": "<group_type>", "volume_types": ["<volume_type>"]}},
         ready="/v3/groups/<volume_group>",
     ),
-    "grouped_volume": Thing(
+    "grouped_volume": ResourceSpec(
         "volume",
         "/v3/volumes",
         {"volume": {"size": 1, "group_id": "<volume_group>", "volume_type": "<volume_type>"}},
         ready="/v3/volumes/<grouped_volume>",
     ),
-    "group_snapshot": Thing(
+    "group_snapshot": ResourceSpec(
         "volume",
         "/v3/group_snapshots",
         {"group_snapshot": {"group_id": "<volume_group>", "name": "x"}},
     ),
-    "keypair": Thing(
+    "keypair": ResourceSpec(
         "compute", "/v2.1/os-keypairs", {"keypair": {"name": "x", "public_key": KEY}}, name="name"
     ),
-    "server_group": Thing(
+    "server_group": ResourceSpec(
         "compute",
         "/v2.1/os-server-groups",
         {"server_group": {"name": "x", "policy": "affinity"}},
     ),
-    "server": Thing(
+    "server": ResourceSpec(
         "compute",
         "/v2.1/servers",
         {
@@ -266,26 +272,28 @@ THINGS = {
         },
         ready="/v2.1/servers/<server>",
     ),
-    "stack": Thing(
+    "stack": ResourceSpec(
         "orchestration",
         "/v1/<project>/stacks",
         {"stack_name": "x", "template": TEMPLATE},
         ready="/v1/<project>/stacks/<stack>/<stack>",
     ),
-    "stack_snapshot": Thing(
+    "stack_snapshot": ResourceSpec(
         "orchestration",
         "/v1/<project>/stacks/<stack>/<stack>/snapshots",
         {},
         ready="/v1/<project>/stacks/<stack>/<stack>/snapshots/<stack_snapshot>",
     ),
-    "alarm": Thing(
+    "alarm": ResourceSpec(
         "alarming",
         "/v2/alarms",
         {"name": "x", "type": "event", "event_rule": {}},
         name="alarm_id",
     ),
-    "software_config": Thing("orchestration", "/v1/<project>/software_configs", {"name": "x"}),
-    "software_deployment": Thing(
+    "software_config": ResourceSpec(
+        "orchestration", "/v1/<project>/software_configs", {"name": "x"}
+    ),
+    "software_deployment": ResourceSpec(
         "orchestration",
         "/v1/<project>/software_deployments",
         {"config_id": "<software_config>", "server_id": "x"},

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.running_cloud import RunningCloud, make_tree
+from tests.support.running_cloud import RunningCloud, create_file_tree
 
 
 @pytest.fixture(scope="session")
@@ -26,7 +26,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     That fills two listing pages, and takes long enough to kill daemons during a transfer.
     """
     root = tmp_path_factory.mktemp("tree")
-    make_tree(root, files_min=1100, bytes_min=50_000_000)
+    create_file_tree(root, files_min=1100, bytes_min=50_000_000)
     return root
 
 
@@ -34,5 +34,5 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def small_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A tree of 1,000 real files (30 MB)."""
     root = tmp_path_factory.mktemp("small-tree")
-    make_tree(root, files_min=1000, bytes_min=30_000_000)
+    create_file_tree(root, files_min=1000, bytes_min=30_000_000)
     return root

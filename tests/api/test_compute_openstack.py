@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.test_tempest_compute import made, memory_hosts
+from tests.api.test_tempest_compute import create_resource, memory_hosts
 from tests.support.running_cloud import RunningCloud
 
 SDK = """
@@ -65,18 +65,18 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
         path = running.data.parent / "disk.raw"
         path.write_bytes(os.urandom(1 << 20))
         how = ("--disk-format", "raw", "--container-format", "bare", "--file", path)
-        made(running, "image", "create", *how, "disk")
-        made(running, "network", "create", "own")
-        made(
+        create_resource(running, "image", "create", *how, "disk")
+        create_resource(running, "network", "create", "own")
+        create_resource(
             running, "subnet", "create", "--network", "own", "--subnet-range", "10.9.0.0/24", "own"
         )
-        made(running, "flavor", "create", "--ram", "256", "--disk", "1", "small")
-        made(running, "flavor", "create", "--ram", "512", "--disk", "2", "large")
+        create_resource(running, "flavor", "create", "--ram", "256", "--disk", "1", "small")
+        create_resource(running, "flavor", "create", "--ram", "512", "--disk", "2", "large")
         yield running
     running.end()
 
 
-def shown(cloud: RunningCloud, *arguments: str) -> Any:
+def openstack_json(cloud: RunningCloud, *arguments: str) -> Any:
     return json.loads(cloud.run("openstack", *arguments, "-f", "json").stdout)
 
 
@@ -88,7 +88,7 @@ def test_openstack_cli_server_workflow(cloud: RunningCloud) -> None:
     key = run("openstack", "keypair", "create", "mine").stdout
     assert "PRIVATE KEY" in key
     boot = ("server", "create", "--image", "disk", "--flavor", "small", "--network", "own")
-    server = shown(cloud, *boot, "--key-name", "mine", "--wait", "one")
+    server = openstack_json(cloud, *boot, "--key-name", "mine", "--wait", "one")
     assert server["status"] == "ACTIVE"
     assert server["addresses"]["own"][0].startswith("10.9.0.")
     assert "line 1" in run("openstack", "console", "log", "show", "one").stdout
@@ -102,29 +102,31 @@ def test_openstack_cli_server_workflow(cloud: RunningCloud) -> None:
         wait(cloud, "one", status)
     run("openstack", "server", "resize", "--flavor", "large", "--wait", "one")
     run("openstack", "server", "resize", "confirm", "one")
-    assert shown(cloud, "server", "show", "one")["flavor"]["original_name"] == "large"
+    assert openstack_json(cloud, "server", "show", "one")["flavor"]["original_name"] == "large"
     run("openstack", "server", "image", "create", "--name", "kept", "--wait", "one")
-    assert shown(cloud, "image", "show", "kept")["status"] == "active"
-    made(cloud, "volume", "create", "--size", "1", "extra")
+    assert openstack_json(cloud, "image", "show", "kept")["status"] == "active"
+    create_resource(cloud, "volume", "create", "--size", "1", "extra")
     run("openstack", "server", "add", "volume", "one", "extra")
     run("openstack", "server", "set", "--property", "a=b", "--tag", "t", "one")
-    assert [row["Name"] for row in shown(cloud, "server", "list", "--tags", "t")] == ["one"]
-    actions = [row["Action"] for row in shown(cloud, "server", "event", "list", "one")]
+    assert [row["Name"] for row in openstack_json(cloud, "server", "list", "--tags", "t")] == [
+        "one"
+    ]
+    actions = [row["Action"] for row in openstack_json(cloud, "server", "event", "list", "one")]
     assert {"create", "stop", "resize", "attach_volume"} <= set(actions)
     run("openstack", "server", "group", "create", "--policy", "anti-affinity", "apart")
     run("openstack", "aggregate", "create", "--zone", "east", "racks")
-    host = shown(cloud, "hypervisor", "list")[0]["Hypervisor Hostname"]
+    host = openstack_json(cloud, "hypervisor", "list")[0]["Hypervisor Hostname"]
     run("openstack", "aggregate", "add", "host", "racks", host)
     assert "east" in run("openstack", "availability", "zone", "list", "--compute").stdout
-    assert shown(cloud, "quota", "show", "--compute")
-    assert shown(cloud, "usage", "show")
+    assert openstack_json(cloud, "quota", "show", "--compute")
+    assert openstack_json(cloud, "usage", "show")
     run("openstack", "server", "delete", "--wait", "one")
-    assert shown(cloud, "server", "list") == []
+    assert openstack_json(cloud, "server", "list") == []
 
 
 def wait(cloud: RunningCloud, name: str, status: str) -> None:
     for _ in range(60):
-        if shown(cloud, "server", "show", name)["status"] == status:
+        if openstack_json(cloud, "server", "show", name)["status"] == status:
             return
     raise AssertionError(f"{name} is not {status}")
 

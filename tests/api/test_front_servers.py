@@ -22,7 +22,7 @@ from cli.cloud import self_signed
 from cli.cloud.up import free_port
 from core.installation import Installation
 from tests.support import tool_install
-from tests.support.running_cloud import RunningCloud, differences, make_tree
+from tests.support.running_cloud import RunningCloud, create_file_tree, differences
 from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -38,7 +38,7 @@ class Front:
         self.ports = free_port("127.0.0.1"), free_port("127.0.0.1")
         self.certificate, self.key = directory / "cloud.pem", directory / "cloud.key"
         now = dt.datetime.now(dt.UTC)
-        self_signed.make(self.certificate, self.key, ["127.0.0.1"], now)
+        self_signed.ensure_certificate(self.certificate, self.key, ["127.0.0.1"], now)
         both = self.certificate.read_text() + self.key.read_text()
         (directory / "cloud-and-key.pem").write_text(both)
         self.cloud = RunningCloud(directory / "data")
@@ -122,7 +122,7 @@ def front(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Front]:
 def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Small files, one multipart-sized file, and names that proxies tend to rewrite."""
     root = tmp_path_factory.mktemp("odd")
-    make_tree(root, files_min=50, bytes_min=1_000_000)
+    create_file_tree(root, files_min=50, bytes_min=1_000_000)
     for name in ODD:
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text(name)

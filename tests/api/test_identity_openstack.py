@@ -72,7 +72,7 @@ class Client:
         code, out, err = self.run(command, *more)
         assert code == 0, (command, out, err)
 
-    def ask(self, command: str, *more: str) -> Any:
+    def run_json(self, command: str, *more: str) -> Any:
         """Run a command that must succeed, and return its JSON output."""
         code, out, err = self.run(command, *more, "-f", "json")
         assert code == 0, (command, out, err)
@@ -106,15 +106,15 @@ def names(rows: list[dict[str, Any]], column: str = "Name") -> set[str]:
 
 def test_domains_projects_and_tags(client: Client) -> None:
     """Covers creating, nesting, tagging, updating and deleting, and rejections in use."""
-    domain = client.ask("domain create day --description", "a day's domain")
-    assert client.ask("domain show day")["id"] == domain["id"]
+    domain = client.run_json("domain create day --description", "a day's domain")
+    assert client.run_json("domain show day")["id"] == domain["id"]
     client.do("project create --domain day top --tag red --tag blue")
     client.do("project create --domain day --parent top low")
-    assert client.ask("project show --domain day top --children")["tags"] == ["blue", "red"]
-    assert names(client.ask("project list --domain day")) == {"top", "low"}
-    assert names(client.ask("project list --domain day --tags red")) == {"top"}
+    assert client.run_json("project show --domain day top --children")["tags"] == ["blue", "red"]
+    assert names(client.run_json("project list --domain day")) == {"top", "low"}
+    assert names(client.run_json("project list --domain day --tags red")) == {"top"}
     client.do("project set --domain day top --name summit --property colour=green")
-    assert client.ask("project show --domain day summit")["colour"] == "green"
+    assert client.run_json("project show --domain day summit")["colour"] == "green"
     assert "leaf" in client.refused("project delete --domain day summit")
     assert "409" in client.refused("project create --domain day low")
     assert "403" in client.refused("domain delete day")
@@ -127,26 +127,26 @@ def test_domains_projects_and_tags(client: Client) -> None:
 
 def test_users_groups_and_roles(client: Client) -> None:
     """Covers project, domain and system grants, including inherited and implied ones."""
-    domain = client.ask("domain create staff")
+    domain = client.run_json("domain create staff")
     client.do("project create --domain staff work")
     client.do(f"user create --domain staff --password {PASSWORD} --email a@b.c ann")
     client.do("group create --domain staff crew")
     client.do("group add user --group-domain staff --user-domain staff crew ann")
     client.do("group contains user --group-domain staff --user-domain staff crew ann")
-    assert names(client.ask(f"user list --domain {domain['id']} --group crew")) == {"ann"}
+    assert names(client.run_json(f"user list --domain {domain['id']} --group crew")) == {"ann"}
     client.do("role create cook")
     client.do("role create taste")
     client.do("implied role create cook --implied-role taste")
     grant = "--project work --project-domain staff --group crew --group-domain staff cook"
     client.do(f"role add {grant}")
-    effective = client.ask(
+    effective = client.run_json(
         "role assignment list --names --effective --user ann --user-domain staff --project work"
         " --project-domain staff"
     )
     assert names(effective, "Role") == {"cook", "taste"}
     client.do("role add --domain staff --user ann --user-domain staff --inherited reader")
     client.do("role add --system all --user ann --user-domain staff reader")
-    assignments = client.ask("role assignment list --names --user ann --user-domain staff")
+    assignments = client.run_json("role assignment list --names --user ann --user-domain staff")
     assert {(row["Domain"], row["System"], row["Inherited"]) for row in assignments} == {
         ("staff", "", True),
         ("", "all", False),
@@ -157,7 +157,7 @@ def test_users_groups_and_roles(client: Client) -> None:
     client.do("role delete cook taste")
     client.do("group remove user --group-domain staff --user-domain staff crew ann")
     client.do("user set --domain staff --disable ann")
-    assert client.ask("user show --domain staff ann")["enabled"] is False
+    assert client.run_json("user show --domain staff ann")["enabled"] is False
     client.do("user delete --domain staff ann")
     client.do("group delete --domain staff crew")
     client.do("domain set --disable staff")
@@ -166,23 +166,23 @@ def test_users_groups_and_roles(client: Client) -> None:
 
 def test_catalog_and_limits(client: Client) -> None:
     """Covers regions, services, endpoints, registered limits and limits."""
-    assert {"identity", "object-store"} <= names(client.ask("catalog list"), "Type")
+    assert {"identity", "object-store"} <= names(client.run_json("catalog list"), "Type")
     client.do("region create north --description", "up there")
     client.do("region create north-1 --parent-region north")
-    assert {"north", "north-1"} <= names(client.ask("region list"), "Region")
+    assert {"north", "north-1"} <= names(client.run_json("region list"), "Region")
     client.do("service create --name snacks --description food snacks")
     client.do("endpoint create --region north-1 snacks public http://127.0.0.1/%(project_id)s")
-    listed = client.ask("endpoint list --service snacks")
+    listed = client.run_json("endpoint list --service snacks")
     assert [row["URL"] for row in listed] == ["http://127.0.0.1/%(project_id)s"]
     assert "endpoints" in client.refused("region delete north")
     client.do("registered limit create --service snacks --region north-1 --default-limit 10 cakes")
-    limit = client.ask(
+    limit = client.run_json(
         "limit create --service snacks --region north-1 --project demo --resource-limit 5 cakes"
     )
     assert limit["resource_limit"] == 5
     client.do(f"limit set {limit['id']} --resource-limit 7")
-    assert client.ask(f"limit show {limit['id']}")["resource_limit"] == 7
-    registered = client.ask("registered limit list --resource-name cakes")
+    assert client.run_json(f"limit show {limit['id']}")["resource_limit"] == 7
+    registered = client.run_json("registered limit list --resource-name cakes")
     assert "403" in client.refused(f"registered limit delete {registered[0]['ID']}")
     client.do(f"limit delete {limit['id']}")
     client.do(f"registered limit delete {registered[0]['ID']}")
@@ -193,28 +193,32 @@ def test_catalog_and_limits(client: Client) -> None:
 
 def test_tokens_and_credentials(client: Client, cloud: RunningCloud) -> None:
     """Covers token issue and revocation, all credential types, and trusts."""
-    issued = client.ask("token issue")
+    issued = client.run_json("token issue")
     token, project = issued["id"], issued["project_id"]
     assert len(token) <= 400
-    ec2 = client.ask("ec2 credentials create")
-    assert client.ask(f"ec2 credentials show {ec2['access']}")["secret"] == ec2["secret"]
-    assert ec2["access"] in names(client.ask("ec2 credentials list"), "Access")
+    ec2 = client.run_json("ec2 credentials create")
+    assert client.run_json(f"ec2 credentials show {ec2['access']}")["secret"] == ec2["secret"]
+    assert ec2["access"] in names(client.run_json("ec2 credentials list"), "Access")
     client.do(f"ec2 credentials delete {ec2['access']}")
-    credential = client.ask(f"credential create --type cert --project {project} admin secret-words")
-    assert client.ask(f"credential show {credential['id']}")["blob"] == "secret-words"
+    credential = client.run_json(
+        f"credential create --type cert --project {project} admin secret-words"
+    )
+    assert client.run_json(f"credential show {credential['id']}")["blob"] == "secret-words"
     client.do(f"credential delete {credential['id']}")
     rule = '[{"service": "object-store", "method": "GET", "path": "/v1/**"}]'
-    created = client.ask("application credential create robot --role member --access-rules", rule)
+    created = client.run_json(
+        "application credential create robot --role member --access-rules", rule
+    )
     assert created["Project ID"] == project
-    details = client.ask("application credential show robot")
+    details = client.run_json("application credential show robot")
     assert "Secret" not in details
-    rules = client.ask("access rule list")
+    rules = client.run_json("access rule list")
     assert {row["Path"] for row in rules} == {"/v1/**"}
     assert "403" in client.refused(f"access rule delete {rules[0]['ID']}")
     client.do("application credential delete robot")
     client.do(f"access rule delete {rules[0]['ID']}")
-    trust = client.ask(f"trust create --project {project} --role member admin demo")
-    assert trust["id"] in names(client.ask("trust list"), "ID")
+    trust = client.run_json(f"trust create --project {project} --role member admin demo")
+    assert trust["id"] in names(client.run_json("trust list"), "ID")
     client.do(f"trust delete {trust['id']}")
     client.do(f"token revoke {token}")
     assert "404" in client.refused(f"token revoke {token}")
@@ -258,7 +262,7 @@ def login(cloud: RunningCloud) -> Login:
     return Login(cloud)
 
 
-def users_seen(session: Session) -> int:
+def count_users(session: Session) -> int:
     """Return the number of users that a session can list."""
     endpoint = {"service_type": "identity", "interface": "public", "version": (3, 0)}
     return len(session.get("/users", endpoint_filter=endpoint).json()["users"])
@@ -267,7 +271,7 @@ def users_seen(session: Session) -> int:
 def test_keystoneauth_password_login_for_every_scope(login: Login) -> None:
     """Covers project, domain, system and unscoped tokens."""
     for scope in (login.project, {"domain_id": "default"}, {"system_scope": "all"}):
-        assert users_seen(login.by_password(**scope)) >= 2
+        assert count_users(login.by_password(**scope)) >= 2
     unscoped = login.by_password(unscoped=True)
     access = unscoped.auth.get_access(unscoped)
     assert not access.scoped
@@ -280,7 +284,7 @@ def test_keystoneauth_rescopes_token(login: Login) -> None:
     first = login.by_password(unscoped=True)
     access = first.auth.get_access(first)
     second = Session(auth=v3.Token(login.url, access.auth_token, **login.project))
-    assert users_seen(second) >= 2
+    assert count_users(second) >= 2
     assert second.auth.get_access(second).expires == access.expires
 
 
@@ -297,7 +301,7 @@ def test_keystoneauth_logs_in_with_an_application_credential(login: Login) -> No
         {"application_credential_name": credential["name"], **login.user},
     ):
         plugin = v3.ApplicationCredential(login.url, **secret, **reference)
-        assert users_seen(Session(auth=plugin)) >= 2
+        assert count_users(Session(auth=plugin)) >= 2
     session.delete(f"{path}/{credential['id']}")
     plugin = v3.ApplicationCredential(
         login.url, application_credential_id=credential["id"], **secret

@@ -207,7 +207,9 @@ class Judge:
         )
         self._process = subprocess.Popen(command, stdout=self._log, stderr=self._log)
 
-    def ask(self, path: str, body: bytes | None = None, headers: Any = None) -> tuple[int, bytes]:
+    def request(
+        self, path: str, body: bytes | None = None, headers: Any = None
+    ) -> tuple[int, bytes]:
         request = urllib.request.Request(f"http://{self.address}{path}", body, headers or {})
         try:
             with urllib.request.urlopen(request, timeout=30) as response:
@@ -220,7 +222,7 @@ class Judge:
         deadline = time.monotonic() + 60
         while True:
             try:
-                if self.ask("/-/ready")[0] == 200:
+                if self.request("/-/ready")[0] == 200:
                     return
             except OSError:
                 pass
@@ -238,7 +240,7 @@ def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
     tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
     server = Judge(tmp_path_factory.mktemp("prometheus"))
     server.wait()
-    assert server.ask("/api/v1/write", encoded(data()), HEADERS)[0] == 204
+    assert server.request("/api/v1/write", encoded(data()), HEADERS)[0] == 204
     yield server
     server.end()
 
@@ -287,7 +289,7 @@ def test_query_result_matches_prometheus(judge: Judge, site: MeterSite, query: s
     steps = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
     for path, parameters in (("/api/v1/query", moment), ("/api/v1/query_range", steps)):
         target = f"{path}?{urlencode(parameters)}"
-        status, raw = judge.ask(target)
+        status, raw = judge.request(target)
         expected, reply = json.loads(raw), site.call("GET", target, prefix="/prometheus")
         assert reply.status == status, (expected, reply)
         if status != 200:

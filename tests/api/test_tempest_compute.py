@@ -62,7 +62,7 @@ def compute_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningC
     running.end()
 
 
-def made(cloud: RunningCloud, *arguments: str | Path) -> str:
+def create_resource(cloud: RunningCloud, *arguments: str | Path) -> str:
     """Run an `openstack` create command and return the new resource's ID."""
     return cloud.run("openstack", *arguments, "-f", "value", "-c", "id").stdout.strip()
 
@@ -72,15 +72,17 @@ def image(cloud: RunningCloud, name: str) -> str:
     path = cloud.data.parent / f"{name}.raw"
     path.write_bytes(os.urandom(1 << 20))
     how = ("--disk-format", "raw", "--container-format", "bare", "--public", "--file")
-    return made(cloud, "image", "create", *how, path, name)
+    return create_resource(cloud, "image", "create", *how, path, name)
 
 
 def outside(cloud: RunningCloud) -> str:
     """Create an external network and a default subnet pool, and return the network ID."""
     how = ("--external", "--default", "--provider-network-type", "flat")
-    name = made(cloud, "network", "create", *how, "--provider-physical-network", "public", "out")
+    name = create_resource(
+        cloud, "network", "create", *how, "--provider-physical-network", "public", "out"
+    )
     where = ("--network", name, "--subnet-range", "172.24.6.0/24", "--no-dhcp")
-    made(cloud, "subnet", "create", *where, "out")
+    create_resource(cloud, "subnet", "create", *where, "out")
     pool = (
         "--pool-prefix",
         "10.200.0.0/16",
@@ -89,14 +91,14 @@ def outside(cloud: RunningCloud) -> str:
         "--default",
         "--share",
     )
-    made(cloud, "subnet", "pool", "create", *pool, "pool")
+    create_resource(cloud, "subnet", "pool", "create", *pool, "pool")
     return name
 
 
 def configuration(cloud: RunningCloud, workspace: Path) -> str:
     """Return a tempest.conf with dynamic credentials and networks, and no guest login."""
     flavors = [
-        made(cloud, "flavor", "create", "--ram", ram, "--disk", "1", f"m{ram}")
+        create_resource(cloud, "flavor", "create", "--ram", ram, "--disk", "1", f"m{ram}")
         for ram in ("128", "192")
     ]
     return tempest_run.configuration(

@@ -13,7 +13,7 @@ from core.real import RealEnv
 from proxy.archive_names import ARCHIVE, DELETED_TYPE
 from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
-from proxy.encryption.bucket_default import BucketEncryption, kept
+from proxy.encryption.bucket_default import BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore, SseParameters
@@ -41,7 +41,7 @@ def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
             store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
             archiving.copies_by = store
             rule = BucketEncryption("AES256", "", bucket_key=False, blocks_customer_keys=False)
-            await store.update_container(A, C, {ENCRYPTION: kept(rule)})
+            await store.update_container(A, C, {ENCRYPTION: encode_default(rule)})
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "stack/old"})
         await work(store)

@@ -39,7 +39,7 @@ def on_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work], 
     return on_real_disk(tmp_path) if request.param == "real" else on_simulated_disk()
 
 
-async def whole(file: File) -> bytes:
+async def read_all(file: File) -> bytes:
     return await file.read(0, file.size + 10)
 
 
@@ -53,7 +53,7 @@ def test_appends_are_read_back_in_order(on_disk) -> None:
         await file.append_synced([])
         await file.append_synced([b"g" * 100_000])
         assert file.size == 100_006
-        assert await whole(file) == b"abcdef" + b"g" * 100_000
+        assert await read_all(file) == b"abcdef" + b"g" * 100_000
         assert file.read_now(4, 4) == b"efgg"
         file.close()
 
@@ -74,10 +74,10 @@ def test_append_now_is_all_or_nothing(on_disk) -> None:
             if number % 3 == 0:
                 await file.append_synced([data])
                 model += data
-        assert await whole(file) == model
+        assert await read_all(file) == model
         file.close()
         again = disk.open_append("log/1")
-        assert await whole(again) == model
+        assert await read_all(again) == model
         again.close()
 
     on_disk(prepared(work))
@@ -97,7 +97,7 @@ def test_append_of_more_than_iov_max_buffers(on_disk) -> None:
     async def work(disk: Disk) -> bytes:
         file = disk.open_append("log/1")
         await file.append_synced([b"%04d" % n for n in range(3000)])
-        data = await whole(file)
+        data = await read_all(file)
         file.close()
         return data
 
@@ -112,7 +112,9 @@ def test_punched_holes_read_as_zeros(on_disk) -> None:
         await file.append_synced([b"a" * 300_000, b"b" * 300_000, b"c" * 300_000])
         if not await file.punch([(300_000, 300_000), (0, 10)]):
             pytest.skip("this file system makes no holes")
-        assert await whole(file) == (bytes(10) + b"a" * 299_990 + bytes(300_000) + b"c" * 300_000)
+        assert await read_all(file) == (
+            bytes(10) + b"a" * 299_990 + bytes(300_000) + b"c" * 300_000
+        )
         await file.append_synced([b"d"])
         assert file.size == 900_001
         file.close()
@@ -149,7 +151,7 @@ def test_reopened_file_appends_after_existing_data(on_disk) -> None:
         file = disk.open_append("log/1")
         assert file.size == 5
         await file.append_synced([b"second"])
-        data = await whole(file)
+        data = await read_all(file)
         file.close()
         return data
 
@@ -166,7 +168,7 @@ def test_truncated_file_appends_at_new_end(on_disk) -> None:
         file.truncate(5)
         assert file.size == 5
         await file.append_synced([b"new"])
-        data = await whole(file)
+        data = await read_all(file)
         file.close()
         return data
 
@@ -232,9 +234,9 @@ def test_full_disk_rejects_append_and_keeps_data(kind: str, tmp_path: Path) -> N
         assert caught.value.errno == errno.ENOSPC
         assert file.size == 4
         file.truncate(4)
-        assert await whole(file) == b"kept"
+        assert await read_all(file) == b"kept"
         await file.append_synced([b" and more"])
-        assert await whole(file) == b"kept and more"
+        assert await read_all(file) == b"kept and more"
         file.close()
 
     if kind == "simulated":
@@ -361,7 +363,7 @@ def test_settle_evicts_page_containing_start_offset(tmp_path: Path) -> None:
         assert in_memory(tmp_path / "log")
         file.settle(500)
         assert not in_memory(tmp_path / "log")
-        assert await whole(file) == b"x" * 1000
+        assert await read_all(file) == b"x" * 1000
         file.close()
 
     asyncio.run(work())

@@ -132,7 +132,7 @@ class Exports:
             process.wait()
 
 
-async def seen(hypervisor: Hypervisor) -> Observed:
+async def observed_state(hypervisor: Hypervisor) -> Observed:
     return (await hypervisor.observe())[SERVER]
 
 
@@ -178,7 +178,7 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
         assert await hypervisor.observe() == {}
         for _ in range(2):
             await hypervisor.define(domain)
-        observed = await seen(hypervisor)
+        observed = await observed_state(hypervisor)
         assert (observed.power, observed.disks, observed.interfaces) == (
             CRASHED,
             (first.attachment_id,),
@@ -186,10 +186,10 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
         )
         for _ in range(2):
             await hypervisor.attach_disk(SERVER, second)
-        assert len((await seen(hypervisor)).disks) == 2
+        assert len((await observed_state(hypervisor)).disks) == 2
         for _ in range(2):
             await hypervisor.start(SERVER)
-        observed = await seen(hypervisor)
+        observed = await observed_state(hypervisor)
         assert observed.power == RUNNING
         screen = await hypervisor.console(SERVER, SCREEN)
         assert await asyncio.to_thread(screen.recv, 100) == b"RFB 003.008\n"
@@ -206,17 +206,17 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
         ):
             for _ in range(2):
                 await verb(SERVER)
-                assert (await seen(hypervisor)).power == power, verb
+                assert (await observed_state(hypervisor)).power == power, verb
         for _ in range(2):
             await hypervisor.detach_disk(SERVER, second.attachment_id)
             await hypervisor.detach_interface(SERVER, PORT)
-        observed = await seen(hypervisor)
+        observed = await observed_state(hypervisor)
         assert (observed.disks, observed.interfaces) == ((first.attachment_id,), ())
         for _ in range(2):  # Replace the root disk, as a server rebuild does.
             await hypervisor.detach_disk(SERVER, first.attachment_id)
-            assert (await seen(hypervisor)).disks == ()
+            assert (await observed_state(hypervisor)).disks == ()
             await hypervisor.attach_disk(SERVER, first)
-            assert (await seen(hypervisor)).disks == (first.attachment_id,)
+            assert (await observed_state(hypervisor)).disks == (first.attachment_id,)
         await hypervisor.start(SERVER)
         await hypervisor.stop(SERVER)
         facts = await hypervisor.diagnostics(SERVER)
@@ -281,12 +281,15 @@ def test_conflicting_devices_are_rejected(on_hypervisor: Callable[[Body], None])
                 await hypervisor.start(SERVER)
             with pytest.raises(Refused):
                 await hypervisor.attach_disk(SERVER, same_device)
-            assert (await seen(hypervisor)).disks == (first.attachment_id,)
+            assert (await observed_state(hypervisor)).disks == (first.attachment_id,)
         await hypervisor.stop(SERVER)
         # This disk takes over as the boot disk, as in a rescue.
         await hypervisor.attach_disk(SERVER, booted)
         await hypervisor.start(SERVER)
-        assert set((await seen(hypervisor)).disks) == {first.attachment_id, second.attachment_id}
+        assert set((await observed_state(hypervisor)).disks) == {
+            first.attachment_id,
+            second.attachment_id,
+        }
         exports.close()
 
     on_hypervisor(work)
@@ -306,7 +309,7 @@ def test_resume_uses_new_disk_socket_path(
         await hypervisor.suspend(SERVER)
         moved = Path(disk.unix_socket).rename(root / "moved.sock")
         await hypervisor.resume(SERVER, [replace(disk, unix_socket=str(moved))])
-        assert (await seen(hypervisor)).power == RUNNING
+        assert (await observed_state(hypervisor)).power == RUNNING
         exports.close()
 
     on_hypervisor(work)
@@ -324,16 +327,16 @@ def test_paused_guest_keeps_its_devices(
         await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, disks))
         for verb in (hypervisor.pause, hypervisor.suspend, hypervisor.resume, hypervisor.shutdown):
             await verb(SERVER)
-            assert (await seen(hypervisor)).power == CRASHED
+            assert (await observed_state(hypervisor)).power == CRASHED
         with pytest.raises(Unavailable):
             await hypervisor.reset(SERVER)
         await hypervisor.start(SERVER)
         await hypervisor.pause(SERVER)
         with pytest.raises(Unavailable):
             await hypervisor.detach_disk(SERVER, disks[1].attachment_id)
-        assert len((await seen(hypervisor)).disks) == 2
+        assert len((await observed_state(hypervisor)).disks) == 2
         await hypervisor.stop(SERVER)
-        assert (await seen(hypervisor)).disks == (disks[0].attachment_id,)
+        assert (await observed_state(hypervisor)).disks == (disks[0].attachment_id,)
         exports.close()
 
     on_hypervisor(work)
@@ -373,7 +376,7 @@ def test_guest_starts_with_config_drive_on_each_bus(
             Domain(SERVER, "instance-1", 64, 1, machine=machine, config_drive_bus=bus, **drive)
         )
         await hypervisor.start(SERVER)
-        assert (await seen(hypervisor)).power == RUNNING
+        assert (await observed_state(hypervisor)).power == RUNNING
 
     on_hypervisor(work)
 
@@ -388,10 +391,10 @@ def test_failed_start_reports_reason(tmp_path: Path) -> None:
             with pytest.raises(RingstackError) as caught:
                 await hypervisor.start(SERVER)
             assert caught.value.message
-            assert (await seen(hypervisor)).power == CRASHED
+            assert (await observed_state(hypervisor)).power == CRASHED
             present = Interface(PORT, "fa:16:3e:00:00:01", TAP)
             await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (), (present,)))
             await hypervisor.start(SERVER)
-            assert (await seen(hypervisor)).power == RUNNING
+            assert (await observed_state(hypervisor)).power == RUNNING
 
     asyncio.run(work())

@@ -19,7 +19,7 @@ from meterd.aggregates.offload import GoOn, in_thread
 from meterd.calculations import CALCULATIONS
 from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures
 from meterd.daemon_measures import OWN_MAX, DaemonMeasures
-from meterd.local_measures import LocalMeasures, OwnMeasures
+from meterd.local_measures import InProcessMeasures, LocalMeasures
 from meterd.points import MemoryPoints, Points
 from meterd.rpc import Calls
 from meterd.store.batches import RingBatches
@@ -57,7 +57,7 @@ def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Wor
     async def on_daemon(work: Work) -> None:
         env = FakeClockEnv()
         store = MemoryStore(env.wall_us, POLICIES)
-        backend = OwnMeasures(RingPoints(env, store), RingBatches(env, store))
+        backend = InProcessMeasures(RingPoints(env, store), RingBatches(env, store))
         calls = Calls(env, KEY, lambda: backend)
         await calls.frames.listen(f"unix:{tmp_path}/meterd.sock")
         measures = DaemonMeasures(env, f"unix:{tmp_path}/meterd.sock", KEY)

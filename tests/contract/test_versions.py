@@ -35,7 +35,7 @@ async def enable(store: Store, state: str = "enabled") -> None:
     await store.update_container(A, C, {"versioning": state})
 
 
-async def told(store: Store, **options: Any) -> list[tuple[str, bytes, bool, int]]:
+async def list_version_rows(store: Store, **options: Any) -> list[tuple[str, bytes, bool, int]]:
     """Return (name, version ID, is marker, size) for each listed version."""
     after = options.pop("after", None)
     page = await store.list_versions(A, C, ListQuery(**options), after=after)
@@ -56,7 +56,7 @@ def test_each_put_keeps_previous_version(on_store: OnStore, size: int) -> None:
         first = await put(store, K, b"1" * size, attributes={"meta:n": "1"})
         second = await put(store, K, b"2" * size)
         ids = [second.record.version_id, first.record.version_id, b""]
-        assert [row[1] for row in await told(store)] == ids
+        assert [row[1] for row in await list_version_rows(store)] == ids
         assert await read(store, K) == b"2" * size
         for number, version_id in zip("10", ids[1:], strict=True):
             version = await store.get_object(K, version_id=version_id)
@@ -104,7 +104,7 @@ def test_deleting_newest_version_restores_previous(on_store: OnStore) -> None:
         await refused(store.delete_version(K, ids[0]), NotFound, "NoSuchVersion")
         await store.delete_version(K, ids[1])
         await refused(store.get_object(K), NotFound, "NoSuchObject")
-        assert await told(store) == []
+        assert await list_version_rows(store) == []
         await store.delete_container(A, C)
 
     on_store(work)
@@ -120,9 +120,12 @@ def test_suspended_versioning_keeps_one_null_version(on_store: OnStore) -> None:
         await enable(store, "suspended")
         await put(store, K, b"new")
         await put(store, K, b"newer")
-        assert [row[1] for row in await told(store)] == [b"", versioned.record.version_id]
+        assert [row[1] for row in await list_version_rows(store)] == [
+            b"",
+            versioned.record.version_id,
+        ]
         await store.delete_object(K)
-        assert await told(store) == [
+        assert await list_version_rows(store) == [
             ("key", b"", True, 0),
             ("key", versioned.record.version_id, False, 4),
         ]
@@ -262,7 +265,7 @@ def test_version_pages_can_end_at_any_version(on_store: OnStore) -> None:
         for _ in range(20):
             target = where(rng.choice(names))
             await (store.delete_object(target) if rng.random() < 0.3 else put(store, target, b"x"))
-        all_versions = await told(store)
+        all_versions = await list_version_rows(store)
         assert len(all_versions) == 20
         assert [row[0] for row in all_versions] == sorted(row[0] for row in all_versions)
         for limit in (1, 3, 7):
@@ -301,7 +304,7 @@ def test_deleting_page_by_page_removes_all_versions(on_store: OnStore) -> None:
                 marker, after = row.name, row.summary.version_id
                 await store.delete_version(where(marker), after)
             truncated = page.truncated
-        assert not await told(store)
+        assert not await list_version_rows(store)
 
     on_store(work)
 
@@ -314,7 +317,7 @@ def test_concurrent_writers_lose_no_version(on_store: OnStore) -> None:
         writes: list[StoredObject] = await asyncio.gather(
             *(put(store, K, b"%d" % n) for n in range(12))
         )
-        assert {row[1] for row in await told(store)} == {
+        assert {row[1] for row in await list_version_rows(store)} == {
             stored.record.version_id for stored in writes
         }
         for number, stored in enumerate(writes):
@@ -368,7 +371,7 @@ def test_pruning_does_not_resurrect_deleted_object(on_store: OnStore) -> None:
         assert marker is not None
         gone = await store.prune_versions(K, lambda versions: versions)
         assert [record.version_id for record in gone] == [free]
-        assert [row[1] for row in await told(store)] == [marker.version_id, old]
+        assert [row[1] for row in await list_version_rows(store)] == [marker.version_id, old]
         await refused(store.get_object(K), NotFound, "NoSuchObject")
         assert not await store.prune_versions(K, lambda versions: versions)
 
@@ -402,11 +405,11 @@ def test_a_version_marker_stays_valid_after_its_version_is_deleted(
         for state in ("enabled", "enabled", "suspended", "enabled", "enabled"):
             await enable(store, state)
             await put(store, K, b"x")
-        ids = [row[1] for row in await told(store, reverse=reverse)]
+        ids = [row[1] for row in await list_version_rows(store, reverse=reverse)]
         assert ids[2] == b""
-        assert ids == [row[1] for row in await told(store, reverse=not reverse)][::-1]
+        assert ids == [row[1] for row in await list_version_rows(store, reverse=not reverse)][::-1]
         await store.delete_version(K, ids[position])
-        rest = await told(store, marker=K.name, after=ids[position], reverse=reverse)
+        rest = await list_version_rows(store, marker=K.name, after=ids[position], reverse=reverse)
         assert [row[1] for row in rest] == ids[position + 1 :]
 
     on_store(work)
@@ -419,9 +422,9 @@ def test_version_marker_lists_nothing_outside_the_query(on_store: OnStore) -> No
         await enable(store)
         await put(store, where("secret/a"), b"x")
         after = (await put(store, where("secret/a"), b"y")).record.version_id
-        assert len(await told(store, marker="secret/a", after=after)) == 1
+        assert len(await list_version_rows(store, marker="secret/a", after=after)) == 1
         for bounds in ({"prefix": "open/"}, {"delimiter": "/"}, {"end_marker": "secret/a"}):
-            assert not await told(store, marker="secret/a", after=after, **bounds)
+            assert not await list_version_rows(store, marker="secret/a", after=after, **bounds)
 
     on_store(work)
 
@@ -440,7 +443,7 @@ def test_deleting_several_versions_reports_each_result(on_store: OnStore, size: 
         assert [r.version_id if isinstance(r, ObjectRecord) else r.code for r in results] == [
             ids[3], "ObjectLocked", "Rejected", ids[2], "NoSuchVersion",
         ]  # fmt: skip
-        assert [row[1] for row in await told(store)] == [ids[1], ids[0]]
+        assert [row[1] for row in await list_version_rows(store)] == [ids[1], ids[0]]
         stored = await store.get_object(K)
         assert b"".join([bytes(piece) async for piece in store.read(stored)]) == b"\1" * size
 

@@ -46,7 +46,7 @@ SMALL = Tuning(
 )
 
 
-def made(kind: str) -> Volumes:
+def create_volumes(kind: str) -> Volumes:
     """Return an in-memory `Volumes` of the given kind.
 
     The `small` kind triggers all background work every few blocks.
@@ -64,7 +64,7 @@ def on_volumes(request: pytest.FixtureRequest, tmp_path: Path) -> OnVolumes:
 
     async def run(work: Work) -> Any:
         if request.param != "cluster":
-            return await work(made(request.param))
+            return await work(create_volumes(request.param))
         async with LocalCluster(tmp_path) as local:
             return await work(volumes_on(local.env, local.store, tmp_path / "keys", SMALL))
 
@@ -75,7 +75,7 @@ def fill(number: int, length: int) -> bytes:
     return random.Random(number).randbytes(length)
 
 
-async def whole(disk: Disk) -> bytes:
+async def read_all(disk: Disk) -> bytes:
     return await disk.read(0, disk.size)
 
 
@@ -109,13 +109,13 @@ def test_reads_return_written_data(on_volumes: OnVolumes) -> None:
             data = fill(number, length)
             await disk.write(offset, data, durable=number == 3)
             model[offset : offset + length] = data
-            assert await whole(disk) == model
+            assert await read_all(disk) == model
         position = await disk.flush()
         assert position > 0
-        assert await whole(disk) == model
+        assert await read_all(disk) == model
         await disk.close()
         again = await volumes.attach("v", "test")
-        assert await whole(again) == model
+        assert await read_all(again) == model
         await again.close()
 
     on_volumes(work)
@@ -137,9 +137,9 @@ def test_zeroed_ranges_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> Non
         ]:
             await disk.zero(offset, length)
             model[offset : offset + length] = bytes(length)
-            assert await whole(disk) == model
+            assert await read_all(disk) == model
         await disk.flush()
-        assert await whole(disk) == model
+        assert await read_all(disk) == model
         assert merged(await disk.extents(0, 64 * B)) == [
             (0, 8 * B, True),
             (8 * B, 4 * B, False),
@@ -153,13 +153,13 @@ def test_zeroed_ranges_read_as_zeros_and_are_holes(on_volumes: OnVolumes) -> Non
     on_volumes(work)
 
 
-def not_told(_durable: bool) -> None:
+def unexpected_callback(_durable: bool) -> None:
     """Fail if called. These tests rarely flush, so no acknowledgement is deferred."""
     raise AssertionError
 
 
 async def synced(disk: Disk) -> None:
-    disk.take(0, bytes(B), not_told)
+    disk.take(0, bytes(B), unexpected_callback)
     await disk.flush()
 
 
@@ -172,15 +172,15 @@ def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> No
         model, accepted = bytearray(MIB), 0
         for number in range(300):
             offset, data = number * 13 % 200 * B, fill(number, (1 + number % 3) * B)
-            if disk.take(offset, data, not_told):
+            if disk.take(offset, data, unexpected_callback):
                 accepted += 1
                 model[offset : offset + len(data)] = data
             if number % 50 == 7:
                 await disk.flush()
         assert accepted > 100
-        assert await whole(disk) == model
+        assert await read_all(disk) == model
         with pytest.raises(Refused):
-            disk.take(MIB - B, bytes(2 * B), not_told)
+            disk.take(MIB - B, bytes(2 * B), unexpected_callback)
         await volumes.attach("v", "another")
         for _ in range(2):  # The second attempt fails immediately.
             with pytest.raises(Fenced):
@@ -320,7 +320,7 @@ def test_a_volume_grows_and_never_shrinks(on_volumes: OnVolumes) -> None:
         await disk.write(0, b"x" * (B + 100))
         await disk.resize(4 * B)
         assert disk.size == 4 * B
-        assert await whole(disk) == b"x" * (B + 100) + bytes(3 * B - 100)
+        assert await read_all(disk) == b"x" * (B + 100) + bytes(3 * B - 100)
         await disk.write(3 * B, b"y" * B)
         await disk.flush()
         with pytest.raises(Conflict) as caught:
@@ -354,10 +354,10 @@ def test_a_later_attachment_fences_the_earlier(on_volumes: OnVolumes) -> None:
             await first.flush()
         with pytest.raises(Fenced):
             await first.write(0, b"d" * B)
-        assert await whole(second) == b"a" * B + b"b" * B + bytes(2 * B)
+        assert await read_all(second) == b"a" * B + b"b" * B + bytes(2 * B)
         await second.close()
         third = await volumes.attach("v", "three")
-        assert await whole(third) == b"a" * B + b"b" * B + bytes(2 * B)
+        assert await read_all(third) == b"a" * B + b"b" * B + bytes(2 * B)
         await third.close()
 
     on_volumes(work)
@@ -412,7 +412,7 @@ def test_snapshot_is_immutable(on_volumes: OnVolumes) -> None:
         view = await volumes.view("v", snapshot_id="s1")
         assert view.read_only
         assert view.size == 8 * B
-        assert await whole(view) == b"a" * 8 * B
+        assert await read_all(view) == b"a" * 8 * B
         with pytest.raises(Refused) as caught:
             await view.write(0, b"x" * B)
         assert caught.value.code == "ReadOnly"
@@ -421,7 +421,7 @@ def test_snapshot_is_immutable(on_volumes: OnVolumes) -> None:
         await view.close()
         view = await volumes.view("v", snapshot_id="s2")
         expected = b"a" * 2 * B + b"b" * B + b"a" * B + bytes(2 * B) + b"a" * 2 * B + bytes(8 * B)
-        assert await whole(view) == expected
+        assert await read_all(view) == expected
         await view.close()
         names = [snapshot.id for snapshot in (await volumes.describe("v")).snapshots]
         assert names == ["s1", "s2"]
@@ -463,13 +463,13 @@ def test_clones_are_independent_of_their_sources(on_volumes: OnVolumes) -> None:
         await volumes.delete("v")
         disk = await volumes.attach("c2", "test")
         c1 = b"a" * B + b"b" * B + b"a" * 2 * B + bytes(2 * B) + b"c" * B + bytes(B)
-        assert await whole(disk) == c1
+        assert await read_all(disk) == c1
         await disk.write(0, b"d" * B)
         await disk.close()
         await volumes.drop_snapshot("c1", "s")
         await volumes.delete("c1")
         disk = await volumes.attach("c2", "test")
-        assert await whole(disk) == b"d" * B + c1[B:]
+        assert await read_all(disk) == b"d" * B + c1[B:]
         await disk.close()
         await volumes.delete("c2")
         for gone in ["v", "c1", "c2"]:
@@ -500,7 +500,7 @@ def test_a_flattened_clone_has_no_parent(on_volumes: OnVolumes) -> None:
         await volumes.drop_snapshot("v", "s")
         await volumes.delete("v")
         disk = await volumes.attach("c", "test")
-        assert await whole(disk) == b"c" * B + data[B : 8 * B] + bytes(B) + data[9 * B :]
+        assert await read_all(disk) == b"c" * B + data[B : 8 * B] + bytes(B) + data[9 * B :]
         assert merged(await disk.extents(8 * B, B)) == [(8 * B, B, False)]
         await disk.close()
 
@@ -529,7 +529,7 @@ def test_reverted_flattened_clone_depends_on_parent_again(on_volumes: OnVolumes)
         await volumes.delete("v")
         for _ in range(2):
             disk = await volumes.attach("c", "test")
-            assert await whole(disk) == data
+            assert await read_all(disk) == data
             await disk.close()
             await volumes.flatten("c")
         assert (await volumes.describe("c")).parent is None
@@ -554,15 +554,15 @@ def test_volume_reverts_to_snapshot(on_volumes: OnVolumes) -> None:
         await disk.close()
         await volumes.revert("v", "s1")
         disk = await volumes.attach("v", "test")
-        assert await whole(disk) == b"a" * 2 * B + bytes(2 * B)
+        assert await read_all(disk) == b"a" * 2 * B + bytes(2 * B)
         await disk.write(3 * B, b"d" * B)
         await disk.close()
         view = await volumes.view("v", snapshot_id="s2")
-        assert await whole(view) == b"a" * B + b"b" * 2 * B + bytes(B)
+        assert await read_all(view) == b"a" * B + b"b" * 2 * B + bytes(B)
         await view.close()
         await volumes.revert("v", "s2")
         disk = await volumes.attach("v", "test")
-        assert await whole(disk) == b"a" * B + b"b" * 2 * B + bytes(B)
+        assert await read_all(disk) == b"a" * B + b"b" * 2 * B + bytes(B)
         await disk.close()
 
     on_volumes(work)
@@ -623,7 +623,7 @@ def test_a_deleted_volume_is_gone(on_volumes: OnVolumes) -> None:
             await volumes.describe("v")
         await volumes.create("v", 8 * B)
         again = await volumes.attach("v", "test")
-        assert await whole(again) == bytes(8 * B)
+        assert await read_all(again) == bytes(8 * B)
         await again.close()
 
     on_volumes(work)
@@ -640,7 +640,7 @@ def test_view_of_current_state_is_read_only(on_volumes: OnVolumes) -> None:
         view = await volumes.view("v")
         await disk.write(0, b"b" * B)
         await disk.flush()
-        assert await whole(view) == b"a" * B + bytes(3 * B)
+        assert await read_all(view) == b"a" * B + bytes(3 * B)
         assert view.read_only
         await view.close()
         await disk.close()
@@ -686,10 +686,10 @@ def test_random_operations_match_bytearray_model(
                     await disk.close()
                     disk = await volumes.attach("v", "test")
             assert await disk.read(offset, length) == model[offset : offset + length]
-        assert await whole(disk) == model
+        assert await read_all(disk) == model
         for name, content in snapshots.items():
             view = await volumes.view("v", snapshot_id=name)
-            assert await whole(view) == content
+            assert await read_all(view) == content
             await view.close()
         await disk.close()
 
@@ -776,9 +776,9 @@ def test_snapshot_of_past_time(on_volumes: OnVolumes) -> None:
         await volumes.clone("copy", "v", "then")
         await volumes.drop_snapshot("v", "then")
         copy = await volumes.attach("copy", "test")
-        assert await whole(copy) == fill(1, 4 * B) + bytes(4 * B)
+        assert await read_all(copy) == fill(1, 4 * B) + bytes(4 * B)
         await copy.write(0, fill(3, B), durable=True)
-        assert await whole(copy) == fill(3, B) + fill(1, 4 * B)[B:] + bytes(4 * B)
+        assert await read_all(copy) == fill(3, B) + fill(1, 4 * B)[B:] + bytes(4 * B)
         with pytest.raises(Refused, match="retention"):
             await volumes.snapshot("v", "before", time_us=then_us - 3601_000_000)
         # A clone has no history from before its creation.

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.dashboard import browser
-from tests.dashboard.things import Things, wait
+from tests.dashboard.things import CloudResources, wait
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
@@ -44,7 +44,7 @@ WANTED = {
 
 def fill(cloud: RunningCloud) -> dict[str, str]:
     """Create the resources of a small team, and return the server IDs by name."""
-    resources, chance = Things(cloud), random.Random(1)
+    resources, chance = CloudResources(cloud), random.Random(1)
     for bucket, names in FILES.items():
         resources.s3.create_bucket(Bucket=bucket)
         for name in names:

@@ -21,14 +21,16 @@ OF_IDENTITY = (
 
 
 def ids_of(site: ConsoleSite, admin: Person, *kinds: str) -> list[str]:
-    services = site.ask(admin, "GET", "/identity/v3/services").body["services"]
+    services = site.call_api(admin, "GET", "/identity/v3/services").body["services"]
     return [service["id"] for service in services if service["type"] in kinds]
 
 
 def disable(site: ConsoleSite, admin: Person, *kinds: str) -> None:
     for service_id in ids_of(site, admin, *kinds):
         body = {"service": {"enabled": False}}
-        assert site.ask(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
+        assert (
+            site.call_api(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
+        )
 
 
 def test_each_page_declares_its_required_services() -> None:
@@ -47,10 +49,10 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
     calls = list(site.calls)
     disable(site, admin, "orchestration", "block-storage")
     [alarming], [image] = ids_of(site, admin, "alarming"), ids_of(site, admin, "image")
-    site.ask(admin, "DELETE", f"/identity/v3/services/{alarming}")
-    endpoints = site.ask(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
+    site.call_api(admin, "DELETE", f"/identity/v3/services/{alarming}")
+    endpoints = site.call_api(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
     for endpoint in endpoints.body["endpoints"]:
-        site.ask(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
+        site.call_api(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
     page = admin.get("/console/people")
     assert site.calls == calls
     assert set(before) - set(page.values(MENU)) == {"Stacks", "Alarms", "Images"}

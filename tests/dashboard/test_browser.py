@@ -30,7 +30,7 @@ OF_BUCKET = ("versions", "access", "lifecycle", "protection", "website")
 VIEWS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
 
 
-def make_bucket(page: Any, name: str) -> None:
+def create_bucket(page: Any, name: str) -> None:
     """Create a bucket through the form."""
     page.get_by_role("link", name="Buckets").first.click()
     page.get_by_label("Name of a new bucket").fill(name)
@@ -40,7 +40,7 @@ def make_bucket(page: Any, name: str) -> None:
 
 def test_files_upload_and_download(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """Covers a multipart upload during a proxy kill, and a small file with an HTML name."""
-    make_bucket(page, "from-browser")
+    create_bucket(page, "from-browser")
     large = tmp_path / "large.bin"
     large.write_bytes(os.urandom(40 << 20))
     (tmp_path / HOSTILE).write_text("hello")
@@ -88,7 +88,7 @@ def test_image_upload(page: Any, tmp_path: Path) -> None:
 
 def test_folder_upload_by_drag_and_drop(page: Any, tmp_path: Path) -> None:
     """The nested folder has more files than one signing batch. The page shows the count."""
-    make_bucket(page, "dropped")
+    create_bucket(page, "dropped")
     for number in range(150):
         file = tmp_path / "photos" / f"day-{number % 3}" / f"{number}.txt"
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -106,7 +106,7 @@ def test_folder_upload_by_drag_and_drop(page: Any, tmp_path: Path) -> None:
 
 def test_folder_upload_resumes_after_reload(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """Stored files are not sent again, unless they have since been deleted or replaced."""
-    make_bucket(page, "resumed")
+    create_bucket(page, "resumed")
     files = [tmp_path / name for name in ("kept", "removed", "replaced", "refused")]
     for file in files:
         file.write_text(file.name)
@@ -136,7 +136,7 @@ def test_folder_upload_resumes_after_reload(page: Any, cloud: RunningCloud, tmp_
 
 def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> None:
     """The page continues automatically after each batch."""
-    make_bucket(page, "stepwise")
+    create_bucket(page, "stepwise")
     fill(cloud, "stepwise", [f"all/{number}" for number in range(1100)])
     page.reload()
     page.get_by_label("Select all/", exact=True).check()
@@ -192,7 +192,7 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
 
 
 def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) -> None:
-    make_bucket(page, "keyboard")
+    create_bucket(page, "keyboard")
     files = [tmp_path / name for name in ("a", "b")]
     for file in files:
         file.write_text("x")
@@ -215,7 +215,7 @@ def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) 
 
 def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """After a disk is added, the page updates without a reload until all copies are placed."""
-    make_bucket(page, "moving")
+    create_bucket(page, "moving")
     files = [tmp_path / str(number) for number in range(20)]
     for file in files:
         file.write_bytes(os.urandom(200_000))
@@ -239,7 +239,7 @@ def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path:
 def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> None:
     """In both colour schemes and at several widths, nothing overflows and axe passes."""
     axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
-    make_bucket(page, "looks")
+    create_bucket(page, "looks")
     (tmp_path / ("long-" * 20 + "name.txt")).write_text("x")
     page.locator("input[type=file][multiple]").set_input_files(list(tmp_path.iterdir()))
     page.locator("tbody a.name").first.wait_for(timeout=60_000)
@@ -316,7 +316,7 @@ def test_started_multipart_upload_needs_no_login(
 
     The test uses more parts than are sent concurrently, retries one, and then completes or cancels.
     """
-    make_bucket(page, f"alone-{end}")
+    create_bucket(page, f"alone-{end}")
     (tmp_path / "large").write_bytes(bytes(81 << 20))
     paused_routes: list[Any] = []
 
@@ -342,7 +342,7 @@ def test_started_multipart_upload_needs_no_login(
 
 def test_rejected_presigned_url_is_signed_again(page: Any, tmp_path: Path) -> None:
     """For example, the URL expired while the computer was asleep."""
-    make_bucket(page, "slept")
+    create_bucket(page, "slept")
     (tmp_path / "late").write_text("x")
     headers = {"Access-Control-Allow-Origin": "*"}
     page.route("**/slept/late?*", lambda route: route.fulfill(status=403, headers=headers), times=1)
@@ -352,7 +352,7 @@ def test_rejected_presigned_url_is_signed_again(page: Any, tmp_path: Path) -> No
 
 def test_upload_continues_while_browsing_other_pages(page: Any, tmp_path: Path) -> None:
     """Links open in a new tab during an upload. The fixture checks that no leave prompt appears."""
-    make_bucket(page, "meanwhile")
+    create_bucket(page, "meanwhile")
     (tmp_path / "slow").write_text("x")
     paused_routes: list[Any] = []
     page.route("**/sign?*", lambda route: paused_routes.append(route), times=1)  # noqa: PLW0108
@@ -371,7 +371,7 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
 
     The page reports that and resumes after a login in another tab.
     """
-    make_bucket(page, "outlived")
+    create_bucket(page, "outlived")
     (tmp_path / "large").write_bytes(os.urandom(20 << 20))
     [cookie], sign_counter = page.context.cookies(), itertools.count()
 

@@ -13,8 +13,8 @@ from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import rule_of
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import PageRequest, sent
-from tests.dashboard.test_people import let_in
-from tests.dashboard.visitor import Seen
+from tests.dashboard.test_people import add_colleague
+from tests.dashboard.visitor import LoadedPage
 from tests.support.console_harness import ConsoleSite, Person
 
 VIEWS = ("versions", "access", "lifecycle", "protection", "website")
@@ -71,7 +71,7 @@ def admin(site: ConsoleSite) -> Person:
     return Person(site)
 
 
-class Made:
+class NewBucket:
     """A new bucket, with helpers for direct object requests."""
 
     def __init__(self, site: ConsoleSite, admin: Person, name: str) -> None:
@@ -82,7 +82,9 @@ class Made:
             "//select[@name='project']/option[@selected]/@value"
         )
 
-    def ask(self, method: str, name: str, body: bytes = b"", token: str | None = None) -> int:
+    def swift_request(
+        self, method: str, name: str, body: bytes = b"", token: str | None = None
+    ) -> int:
         """Send a Swift object request and return its status. A `token` of "" is anonymous."""
         assert self._site.objects is not None
         path = f"/v1/AUTH_{self._account[0]}/{self.name}/{quote(name)}"
@@ -90,14 +92,14 @@ class Made:
         sent = {key: value for key, value in headers.items() if value}
         return self._site.run(self._site.objects.call(method, path, body, headers=sent)).status
 
-    def read_by_anybody(self, name: str) -> int:
+    def read_anonymously(self, name: str) -> int:
         """Send an unsigned S3 GET and return its status."""
         assert self._site.objects is not None
         path = f"/{self.name}/{quote(name)}"
         return self._site.run(self._site.objects.call("GET", path, headers={})).status
 
 
-def versions_of(page: Seen) -> list[str]:
+def versions_of(page: LoadedPage) -> list[str]:
     """Return the version IDs that the page links to, newest first."""
     return [
         href.rpartition("id=")[2]
@@ -107,8 +109,8 @@ def versions_of(page: Seen) -> list[str]:
 
 def test_bucket_pages_make_few_api_calls(site: ConsoleSite, admin: Person) -> None:
     """Every page must also render for a new bucket."""
-    bucket = Made(site, admin, "fresh")
-    bucket.ask("PUT", "a", b"1")
+    bucket = NewBucket(site, admin, "fresh")
+    bucket.swift_request("PUT", "a", b"1")
     assert site.objects is not None
     for view in (*VIEWS, "object?name=a"):
         assert admin.get(f"{bucket.place}/{view}").status == 200
@@ -119,24 +121,24 @@ def test_bucket_pages_make_few_api_calls(site: ConsoleSite, admin: Person) -> No
 
 def test_bucket_names_are_global(site: ConsoleSite, admin: Person) -> None:
     """The second project sees the error next to the form."""
-    Made(site, admin, "one-of-us")
+    NewBucket(site, admin, "one-of-us")
     refused = Person(site, "demo", "demo").post("/console/buckets", name="one-of-us")
     assert "name is not available" in refused.values("//p[@role='alert']/text()")[0]
 
 
 def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
     """Covers overwritten and deleted objects with hostile names. Removal needs confirmation."""
-    bucket = Made(site, admin, "keeps")
+    bucket = NewBucket(site, admin, "keeps")
     assert "Old versions are kept" in admin.post(f"{bucket.place}/versions/keep").main
     for body in (b"first", b"second!"):
-        assert bucket.ask("PUT", HOSTILE, body) == 201
+        assert bucket.swift_request("PUT", HOSTILE, body) == 201
     where = f"{bucket.place}/object?{urlencode({'name': HOSTILE})}"
     _, oldest = versions_of(admin.get(where))
     about = {"name": sent(HOSTILE), "id": oldest}
     restored = admin.post(f"{bucket.place}/version/restore", **about)
     assert "Size 5 bytes" in restored.main
     assert len(versions_of(restored)) == 3
-    assert bucket.ask("DELETE", HOSTILE) == 204
+    assert bucket.swift_request("DELETE", HOSTILE) == 204
     gone = admin.get(where)
     assert gone.main.count("Deleted. Versions of it are still here") == 1
     assert gone.values("//img") == []
@@ -157,14 +159,14 @@ def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
 
 def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Person) -> None:
     """Existing objects are skipped, and the delete prompt mentions that it can be undone."""
-    bucket = Made(site, admin, "many-deleted")
+    bucket = NewBucket(site, admin, "many-deleted")
     assert "for good?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
     admin.post(f"{bucket.place}/versions/keep")
     assert "can bring back" in admin.post(f"{bucket.place}/delete", object=["000"]).main
     for number in range(103):
-        bucket.ask("PUT", f"{number:03}", b"")
+        bucket.swift_request("PUT", f"{number:03}", b"")
         if number != 50:
-            bucket.ask("DELETE", f"{number:03}")
+            bucket.swift_request("DELETE", f"{number:03}")
     first = admin.get(f"{bucket.place}/versions")
     [further] = first.values("//a[text()='Look further']/@href")
     marks = first.values("//input[@name='mark']/@value")
@@ -176,11 +178,11 @@ def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Pe
 
 def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> None:
     """After confirmation, a deleted object's versions go. Objects with similar names stay."""
-    bucket = Made(site, admin, "emptied")
+    bucket = NewBucket(site, admin, "emptied")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "a", "a b"):
-        bucket.ask("PUT", name, b"")
-    bucket.ask("DELETE", "a")
+        bucket.swift_request("PUT", name, b"")
+    bucket.swift_request("DELETE", "a")
     [mark] = admin.get(f"{bucket.place}/versions").values("//input[@name='mark']/@value")
     assert "page of versions" in admin.post(f"{bucket.place}/end").main
     assert "brings them back: a." in admin.post(f"{bucket.place}/versions/purge", mark=mark).main
@@ -192,9 +194,9 @@ def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> Non
 
 
 def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin: Person) -> None:
-    bucket = Made(site, admin, "single")
+    bucket = NewBucket(site, admin, "single")
     admin.post(f"{bucket.place}/versions/keep")
-    bucket.ask("PUT", "x/y", b"")
+    bucket.swift_request("PUT", "x/y", b"")
     [only] = versions_of(admin.get(f"{bucket.place}/object?name=x/y"))
     left = admin.post(f"{bucket.place}/version/remove", name="x/y", id=only, sure="yes")
     assert (left.path, left.status) == (bucket.place, 200)
@@ -202,7 +204,7 @@ def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin:
 
 def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> None:
     """Governance can be bypassed explicitly. Compliance needs confirmation and is final."""
-    bucket = Made(site, admin, "locks")
+    bucket = NewBucket(site, admin, "locks")
     assert "keep old versions first" in admin.get(f"{bucket.place}/protection").main
     admin.post(f"{bucket.place}/versions/keep")
     confirmation = admin.post(
@@ -212,7 +214,7 @@ def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> N
     lock = {"mode": "GOVERNANCE", "period": "30", "unit": "Days", "sure": "yes"}
     assert "retained for 30 days" in admin.post(f"{bucket.place}/protection/lock", **lock).main
     assert "cannot be suspended" in admin.get(f"{bucket.place}/versions").main
-    bucket.ask("PUT", "a", b"")
+    bucket.swift_request("PUT", "a", b"")
     page = admin.get(f"{bucket.place}/object?name=a")
     [only] = versions_of(page)
     assert "(governance)" in page.main
@@ -233,46 +235,46 @@ def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> N
 
 def test_bucket_can_be_made_public_and_private(site: ConsoleSite, admin: Person) -> None:
     """The prompt shows the object count. Blocking public access overrides the policy."""
-    bucket = Made(site, admin, "opened")
+    bucket = NewBucket(site, admin, "opened")
     for name in ("public/a", "public/b", "secret"):
-        bucket.ask("PUT", name, b"")
+        bucket.swift_request("PUT", name, b"")
     confirmation = admin.post(f"{bucket.place}/access/open", below="public/")
     assert "That is 2 objects now" in confirmation.main
-    assert bucket.read_by_anybody("public/a") == 403
+    assert bucket.read_anonymously("public/a") == 403
     opened = admin.post(f"{bucket.place}/access/open", below="public/", sure="yes")
     assert "Everybody may read what begins with “public/”." in opened.main
-    assert [bucket.read_by_anybody(name) for name in ("public/a", "secret")] == [200, 403]
+    assert [bucket.read_anonymously(name) for name in ("public/a", "secret")] == [200, 403]
     assert "That is 3 objects now" in admin.post(f"{bucket.place}/access/open").main
     blocked = admin.post(f"{bucket.place}/access/block")
     assert "Only the people of admin may use it." in blocked.main
     assert blocked.values("//button[contains(., 'Make it public')]") == []
-    assert bucket.read_by_anybody("public/a") == 403
+    assert bucket.read_anonymously("public/a") == 403
     assert "again at once" in admin.post(f"{bucket.place}/access/unblock").main
     again = admin.post(f"{bucket.place}/access/unblock", sure="yes")
-    assert bucket.read_by_anybody("public/a") == 200
+    assert bucket.read_anonymously("public/a") == 200
     [statement] = again.values("//button[@name='statement']/@value")
     admin.post(f"{bucket.place}/access/close", statement=statement)
-    assert bucket.read_by_anybody("public/a") == 403
+    assert bucket.read_anonymously("public/a") == 403
 
 
 def test_blocking_public_access_overrides_container_acl(site: ConsoleSite, admin: Person) -> None:
     """Projects named in the ACL keep their access."""
-    bucket = Made(site, admin, "listed")
-    bucket.ask("PUT", "a", b"")
+    bucket = NewBucket(site, admin, "listed")
+    bucket.swift_request("PUT", "a", b"")
     assert site.objects is not None
     headers = {"X-Auth-Token": admin.token, "X-Container-Read": ".r:*,.rlistings,other:*"}
     where = f"/v1/AUTH_{'a' * 32}/{bucket.name}"
     site.run(site.objects.call("POST", where, headers=headers))
-    assert bucket.read_by_anybody("a") == 200
+    assert bucket.read_anonymously("a") == 200
     assert "Everybody may read, list names here" in admin.get(f"{bucket.place}/access").main
     blocked = admin.post(f"{bucket.place}/access/block").main
-    assert bucket.read_by_anybody("a") == 403
+    assert bucket.read_anonymously("a") == 403
     assert "the people of project other" in blocked
 
 
 def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) -> None:
     """Templates extend the draft without saving. A rejected policy stays, with the error line."""
-    bucket = Made(site, admin, "policies")
+    bucket = NewBucket(site, admin, "policies")
     drafted = admin.get(f"{bucket.place}/access?template=inbox&project=demo&below=in/")
     [text] = drafted.values("//textarea/text()")
     assert "Not saved yet" in drafted.main
@@ -292,7 +294,7 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) 
 
 def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Person) -> None:
     """Rules created by other clients are unchanged."""
-    bucket = Made(site, admin, "rules")
+    bucket = NewBucket(site, admin, "rules")
     path = f"{bucket.place}/lifecycle"
     first_page = admin.post(
         f"{path}/add", below="logs/", days="30", old_days="7", newest="3", uploads="1", sure="yes"
@@ -301,7 +303,7 @@ def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Pers
         "old versions go after 7 days, but for the newest 3; unfinished uploads go after 1 day"
         in first_page.main
     )
-    bucket.ask("PUT", "logs/a", b"")
+    bucket.swift_request("PUT", "logs/a", b"")
     confirmation = admin.post(f"{path}/add", below="logs/", days="1")
     assert "deleted after 1 day? That is about 1 object now" in confirmation.main
     two = admin.post(f"{path}/add", old_days="5")
@@ -333,7 +335,7 @@ def test_transition_rules_are_described_in_words() -> None:
 
 
 def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
-    path = f"{Made(site, admin, 'sealed').place}/protection"
+    path = f"{NewBucket(site, admin, 'sealed').place}/protection"
     assert "New objects are encrypted" in admin.post(f"{path}/encryption", method="AES256").main
     refused = admin.post(f"{path}/encryption", method="nonsense")
     assert (refused.status, len(refused.values("//p[@role='alert']"))) == (400, 1)
@@ -346,7 +348,7 @@ def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
 def test_bucket_forms_reject_fields_that_would_have_no_effect(
     site: ConsoleSite, admin: Person
 ) -> None:
-    path = Made(site, admin, "strict").place
+    path = NewBucket(site, admin, "strict").place
     for mode, period in (("", "30"), ("GOVERNANCE", "")):
         refused = admin.post(f"{path}/protection/lock", mode=mode, period=period, sure="yes")
         assert (refused.status, "both a mode and a period" in refused.main) == (400, True)
@@ -356,7 +358,7 @@ def test_bucket_forms_reject_fields_that_would_have_no_effect(
 
 
 def test_website_and_cors_settings(site: ConsoleSite, admin: Person) -> None:
-    bucket = Made(site, admin, "pages").place
+    bucket = NewBucket(site, admin, "pages").place
     path = f"{bucket}/website"
     served = admin.post(f"{path}/serve", index="index.html", error="error.html")
     assert "so visitors see an error" in served.main
@@ -377,16 +379,16 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
 
     With a key, every page renders without forms that modify anything.
     """
-    bucket = Made(site, admin, "read-only")
+    bucket = NewBucket(site, admin, "read-only")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "b"):
-        bucket.ask("PUT", name, b"")
-    bucket.ask("DELETE", "b")
+        bucket.swift_request("PUT", name, b"")
+    bucket.swift_request("DELETE", "b")
     admin.post(f"{bucket.place}/access/open", sure="yes")
     admin.post(f"{bucket.place}/lifecycle/add", uploads="1")
     admin.post(f"{bucket.place}/website/serve", index="index.html")
     [only] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
-    reader = Person(site, "rita", let_in(admin, "rita", "reader"))
+    reader = Person(site, "rita", add_colleague(admin, "rita", "reader"))
     about = "/object?name=a"
     assert "an administrator can make for you" in reader.get(bucket.place + about).main
     assert "An administrator can make it" in reader.get(f"{bucket.place}/versions").main
@@ -399,7 +401,7 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
     )
     user = validation.body["token"]["user"]["id"]
     path = f"/identity/v3/users/{user}/credentials/OS-EC2"
-    assert site.ask(admin, "POST", path, {"tenant_id": "a" * 32}).status == 201
+    assert site.call_api(admin, "POST", path, {"tenant_id": "a" * 32}).status == 201
     views = (*(f"/{view}" for view in VIEWS), "", about, f"/version?name=a&id={only}")
     changes = "//main//form[@method='post'][not(contains(@action, '/share'))]//button[not(@type)]"
     for view in views:
@@ -409,9 +411,9 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
 
 def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person) -> None:
     """The object store rejects invalid input, and the page reports the error."""
-    bucket = Made(site, admin, "sent-odd-things")
+    bucket = NewBucket(site, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
-    bucket.ask("PUT", ODD, b"")
+    bucket.swift_request("PUT", ODD, b"")
     fields = dict.fromkeys(FIELDS, ODD) | {"name": sent(ODD), "sure": "yes"}
     failed = []
     for view, actions in ACTIONS.items():
@@ -430,8 +432,8 @@ def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person
 
 
 def test_object_page_renders_if_preview_fails(site: ConsoleSite, admin: Person) -> None:
-    bucket = Made(site, admin, "unread")
-    bucket.ask("PUT", "a.txt", b"words")
+    bucket = NewBucket(site, admin, "unread")
+    bucket.swift_request("PUT", "a.txt", b"words")
     assert site.objects is not None
     site.objects.cut_off = "Range"
     try:

@@ -26,7 +26,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.dashboard.browser import site_of
-from tests.dashboard.things import LISTS, PASSING, Things, wait
+from tests.dashboard.things import LISTS, PASSING, CloudResources, wait
 from tests.support import preloaded, tool_install
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.web_server import WebServer
@@ -164,7 +164,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 class Twin(dict[str, str]):
     """One side of the comparison: its placeholder values and its resources' state."""
 
-    def __init__(self, resources: Things, home: Path, name: str, **words: str) -> None:
+    def __init__(self, resources: CloudResources, home: Path, name: str, **words: str) -> None:
         super().__init__(words, name=name, mount=str(home / "mount"))
         self.things, self.home, self.name = resources, home, name
         self.said = ""  # The output of the last page or command.
@@ -219,12 +219,12 @@ def link_of(twin: Twin) -> Any:
 def limits_of(twin: Twin) -> Any:
     page = twin.things.visitor.get(f"/console/project/{twin['project']}/limits")
     paths = "/compute/v2.1/os-quota-sets", "/volume/v3/{own}/os-quota-sets", "/network/v2.0/quotas"
-    quotas = [twin.things.ask("GET", f"{path}/{twin['project']}") for path in paths]
+    quotas = [twin.things.api_request("GET", f"{path}/{twin['project']}") for path in paths]
     return quotas, page.values("//input[@name='Objects.bytes']/@value")
 
 
 def disks_of(twin: Twin) -> Any:
-    devices = twin.things.ask("GET", "/operate/v1/ring/plan")["wanted"]
+    devices = twin.things.api_request("GET", "/operate/v1/ring/plan")["wanted"]
     return [device for device in devices if device["path"] == twin["mount"]]
 
 
@@ -241,10 +241,16 @@ OTHERS: dict[str, Callable[[Twin], Any]] = {
     "limits": limits_of,
     "ring": lambda twin: [[device["node"], device["weight"]] for device in disks_of(twin)],
     "got": lambda twin: [path.read_text() for path in twin.home.glob("it's here")],
-    "members": lambda twin: twin.things.ask("GET", f"/identity/v3/groups/{twin['group']}/users"),
-    "shares": lambda twin: twin.things.ask("GET", f"/image/v2/images/{twin['image']}/members"),
+    "members": lambda twin: twin.things.api_request(
+        "GET", f"/identity/v3/groups/{twin['group']}/users"
+    ),
+    "shares": lambda twin: twin.things.api_request(
+        "GET", f"/image/v2/images/{twin['image']}/members"
+    ),
     "parameters": lambda twin: [
-        twin.things.ask("GET", f"{LISTS['stack']}/{twin.name}/{stack['id']}")["stack"]["parameters"]
+        twin.things.api_request("GET", f"{LISTS['stack']}/{twin.name}/{stack['id']}")["stack"][
+            "parameters"
+        ]
         for stack in twin.rows("stack")
     ],
 }
@@ -252,7 +258,7 @@ OTHERS: dict[str, Callable[[Twin], Any]] = {
 
 @pytest.fixture(scope="module")
 def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
-    home, resources, web = cloud.data.parent, Things(cloud), WebServer()
+    home, resources, web = cloud.data.parent, CloudResources(cloud), WebServer()
     (home / "files").mkdir()
     (home / "files" / "it's here").write_text("hello")
     (home / "hot.yaml").write_text(TEMPLATE)

@@ -72,7 +72,7 @@ def type_into(page: Any) -> None:
         assert page.evaluate("document.activeElement.tagName") != "TEXTAREA"
 
 
-def look_at(page: Any) -> None:
+def check_layout(page: Any) -> None:
     """Check for overflow and axe violations in both themes and at three widths."""
     axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
     for width, scheme in VIEWS:
@@ -93,7 +93,7 @@ def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, server
         page.goto(browser.site_of(cloud) + server_path)
         page.get_by_role("link", name="Serial console").click()
         type_into(page)
-        look_at(page)
+        check_layout(page)
         lines = page.evaluate(LINES, list(WRITTEN))
         assert dict(zip(WRITTEN, lines, strict=True)) == WRITTEN
         page.reload()

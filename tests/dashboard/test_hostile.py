@@ -14,7 +14,7 @@ import pytest
 
 from dashboard.app import PAGES, page_of
 from tests.dashboard.browser import site_of
-from tests.dashboard.things import Things, wait
+from tests.dashboard.things import CloudResources, wait
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -33,7 +33,7 @@ def cloud(guests: RunningCloud) -> RunningCloud:
     return guests
 
 
-def fill_objects(resources: Things) -> None:
+def fill_objects(resources: CloudResources) -> None:
     s3, bucket_args = resources.s3, {"Bucket": "hostile"}
     s3.create_bucket(**bucket_args)
     s3.put_bucket_versioning(**bucket_args, VersioningConfiguration={"Status": "Enabled"})
@@ -55,19 +55,19 @@ def fill_objects(resources: Things) -> None:
     s3.put_bucket_cors(**bucket_args, CORSConfiguration={"CORSRules": [rule]})
 
 
-def fill_machines(resources: Things) -> str:
+def fill_machines(resources: CloudResources) -> str:
     """Create compute, network and volume resources with markup, and return the server ID."""
     text_fields: dict[str, Any] = {"name": LONG, "description": LONG}
     make, notes = resources.make, {SHORT: LONG}
     image = make("image", "", name=LONG, disk_format="raw", container_format="bare", os_distro=LONG, tags=[SHORT])  # fmt: skip
-    resources.ask("PUT", f"/image/v2/images/{image}/file", bytes(512))
+    resources.api_request("PUT", f"/image/v2/images/{image}/file", bytes(512))
     network = make("network", "network", **text_fields)
     subnet = make(
         "subnet", "subnet", network_id=network, ip_version=4, cidr="10.7.0.0/24", **text_fields
     )
     outside = resources.id_of("network", "public")
     router = make("router", "router", external_gateway_info={"network_id": outside}, **text_fields)
-    resources.ask(
+    resources.api_request(
         "PUT", f"/network/v2.0/routers/{router}/add_router_interface", {"subnet_id": subnet}
     )
     make("port", "port", network_id=network, device_id=LONG, device_owner=LONG, **text_fields)
@@ -78,7 +78,7 @@ def fill_machines(resources: Things) -> str:
     server_fields |= {"flavorRef": resources.id_of("flavor", "tiny"), "metadata": {"note": LONG}}
     server = make("server", "server", name=LONG, user_data=base64.b64encode(script.encode()).decode(), **server_fields)  # fmt: skip
     kind = {"volume_type": {"name": SHORT, "extra_specs": {"ringstack:retention_s": "3600"}}}
-    resources.ask("POST", "/volume/v3/{own}/types", kind)
+    resources.api_request("POST", "/volume/v3/{own}/types", kind)
     volume = make("volume", "volume", size=1, metadata=notes, volume_type=SHORT, **text_fields)
     make("snapshot", "snapshot", volume_id=volume, metadata=notes, **text_fields)
     make("backup", "backup", volume_id=volume, **text_fields)
@@ -92,15 +92,15 @@ def fill_machines(resources: Things) -> str:
     return server
 
 
-def fill_people(resources: Things) -> None:
+def fill_people(resources: CloudResources) -> None:
     text_fields, post = {"name": SHORT, "description": LONG}, resources.post
     project = resources.make("project", "project", **text_fields)
     user = resources.make("user", "user", email=LONG, **text_fields)
     group = resources.make("group", "group", **text_fields)
-    role = resources.ask("POST", "/identity/v3/roles", {"role": text_fields})["role"]["id"]
-    resources.ask("PUT", f"/identity/v3/groups/{group}/users/{user}")
+    role = resources.api_request("POST", "/identity/v3/roles", {"role": text_fields})["role"]["id"]
+    resources.api_request("PUT", f"/identity/v3/groups/{group}/users/{user}")
     for holder in (f"users/{user}", f"groups/{group}", "users/{me}"):
-        resources.ask("PUT", f"/identity/v3/projects/{project}/{holder}/roles/{role}")
+        resources.api_request("PUT", f"/identity/v3/projects/{project}/{holder}/roles/{role}")
     resources.make("credential", "application_credential", **text_fields)
     post("/console/providers", name="hostile", issuer=f"https://evil.test/{SHORT}", claim="sub", groups=SHORT)  # fmt: skip
 
@@ -109,7 +109,7 @@ def look(page: Any, response: Any) -> None:
     assert (response.status < 500, page.evaluate(HARM)) == (True, []), page.url
 
 
-def ask_questions(page: Any) -> int:
+def open_confirmations(page: Any) -> int:
     """Select everything, press each button that opens a confirmation, and count them."""
     here, buttons = page.url, page.locator("main button", has_text=re.compile("…$"))
     count = buttons.count()
@@ -126,7 +126,7 @@ def ask_questions(page: Any) -> int:
 
 def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> None:
     """The fixture also checks for dialogs, CSP violations and cross-origin requests."""
-    resources, top = Things(cloud), f"{site_of(cloud)}/console"
+    resources, top = CloudResources(cloud), f"{site_of(cloud)}/console"
     fill_objects(resources)
     fill_people(resources)
     server = fill_machines(resources)
@@ -152,7 +152,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
             new_links = {link.partition("#")[0] for link in links if link.startswith(top)} - visited
             visited |= new_links
             left += (link for link in new_links if not re.search("|".join((*LEFT_OUT, "month=", "span=", "request\\?")), link))  # fmt: skip
-            questions += ask_questions(page)
+            questions += open_confirmations(page)
     missed = {path for (method, path), handler in PAGES.items() if method == "GET" and handler not in reached}  # fmt: skip
     assert {path for path in missed if not path.endswith(LEFT_OUT)} == set()
     kinds = ("bucket", "server", "volume", "image", "network", "router", "security-group", "stack")

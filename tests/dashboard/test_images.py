@@ -93,7 +93,7 @@ def test_resources_created_from_image_are_listed(site: ConsoleSite, admin: Perso
     image_path = uploaded(admin, "base")
     image = image_path.rpartition("/")[2]
     attributes = {"name": "grown", "size": 1, "imageRef": image}
-    reply = site.ask(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes})
+    reply = site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes})
     assert reply.status == 202
     assert "grown volume" in admin.until(image_path, "grown").main
     confirmation = admin.post("/console/images/delete", image=[image])

@@ -10,14 +10,14 @@ import pytest
 
 from dashboard.pages.compute.servers import CONTROLS, addresses_of, disks_of, state_of
 from dashboard.pages.network.networks import free_range
-from tests.dashboard.visitor import Seen, Visitor
+from tests.dashboard.visitor import LoadedPage, Visitor
 from tests.support.console_harness import ConsoleSite, Person
 
 PATIENCE_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
 
 
-def until(fetch: Callable[[], Seen], words: str) -> Seen:
+def until(fetch: Callable[[], LoadedPage], words: str) -> LoadedPage:
     """Fetch a page repeatedly until it contains `words`, and return it."""
     deadline = time.monotonic() + PATIENCE_S
     while words not in (page := fetch()).main:
@@ -47,7 +47,7 @@ def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
     chosen = admin.get("/console/volumes").values("//input[@name='volume']/@value")
     assert len(chosen) == 2
 
-    def delete() -> Seen:
+    def delete() -> LoadedPage:
         admin.post("/console/volumes/delete", kind="volume", volume=chosen, sure="yes")
         return admin.get("/console/volumes")
 
@@ -66,9 +66,9 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleSite) -> None:
     assert rejected.status == 400
     assert "broken" not in admin.get("/console/networks").main
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
-    own_site.ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    own_site.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     image = {"name": "empty", "disk_format": "raw", "container_format": "bare"}
-    image_id = own_site.ask(admin, "POST", "/image/v2/images", image).body["id"]
+    image_id = own_site.call_api(admin, "POST", "/image/v2/images", image).body["id"]
     admin.put(f"/console/image/{image_id}/file", bytes(512))
     form = admin.get("/console/servers/new")
     fields = {

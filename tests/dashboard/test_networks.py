@@ -35,10 +35,12 @@ class Cloud:
         [network_href] = self.admin.get(map_path).values("//tr[@class='network']//a/@href")
         self.own = network_href.rpartition("/")[2]
         image = {"name": "i", "disk_format": "raw", "container_format": "bare"}
-        image_id = site.ask(self.admin, "POST", "/image/v2/images", image).body["id"]
+        image_id = site.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
         self.admin.put(f"/console/image/{image_id}/file", bytes(512))
         flavor = {"flavor": {"name": "tiny", "ram": 64, "vcpus": 1, "disk": 1}}
-        size = site.ask(self.admin, "POST", "/compute/v2.1/flavors", flavor).body["flavor"]["id"]
+        size = site.call_api(self.admin, "POST", "/compute/v2.1/flavors", flavor).body["flavor"][
+            "id"
+        ]
         fields = {"name": "web", "image": image_id, "flavor": size, "network": self.own}
         self.server = self.admin.post("/console/servers", **fields).path.rpartition("/")[2]
         # There is no host.
@@ -48,7 +50,7 @@ class Cloud:
 
     def make(self, kind: str, **attributes: Any) -> str:
         """Create a network resource directly through the API, and return its ID."""
-        reply = self.site.ask(self.admin, "POST", f"/network/v2.0/{kind}s", {kind: attributes})
+        reply = self.site.call_api(self.admin, "POST", f"/network/v2.0/{kind}s", {kind: attributes})
         assert reply.status == 201, reply
         return str(reply.body[kind]["id"])
 
@@ -121,7 +123,7 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     [address] = page.values("//input[@name='address']/@value")
     led = {"floatingip": {"port_id": cloud.port}}
     path = f"/network/v2.0/floatingips/{address}"
-    assert cloud.site.ask(cloud.admin, "PUT", path, led).status == 200
+    assert cloud.site.call_api(cloud.admin, "PUT", path, led).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
     confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
@@ -194,10 +196,10 @@ def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
     with contextlib.closing(ConsoleSite(tmp_path)) as site:
         admin, name = Person(site), kind.replace("-", "_")
         limits = {name: -1, "security_group_rule": -1}
-        site.ask(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
+        site.call_api(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
         names = [f"z{number:03}" for number in range(105)]
         body = {f"{name}s": [{"name": item_name} for item_name in names]}
-        assert site.ask(admin, "POST", f"/network/v2.0/{kind}s", body).status == 201
+        assert site.call_api(admin, "POST", f"/network/v2.0/{kind}s", body).status == 201
         first = admin.get(f"/console/{kind}s")
         [link] = first.values("//a[starts-with(., 'Next ')]/@href")
         last = admin.get(link)

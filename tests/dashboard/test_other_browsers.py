@@ -16,7 +16,7 @@ import pytest
 from dashboard.app import source_of
 from dashboard.login import cookie_at
 from tests.dashboard import browser
-from tests.dashboard.test_browser import make_bucket
+from tests.dashboard.test_browser import create_bucket
 from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
@@ -94,7 +94,7 @@ def test_upload_works_at_ipv6_address(chromium: Any, cloud: RunningCloud, tmp_pa
     with chromium.new_context() as context:
         page = context.new_page()
         log_in(page, cloud, f"http://[::ffff:7f00:1]:{urlsplit(browser.site_of(cloud)).port}")
-        make_bucket(page, "by-six")
+        create_bucket(page, "by-six")
         page.locator(FILES).set_input_files(tmp_path / "six")
         page.get_by_role("link", name="six", exact=True).wait_for()
 
@@ -104,7 +104,7 @@ def test_upload_works_at_ipv6_address(chromium: Any, cloud: RunningCloud, tmp_pa
 def test_upload_works_without_web_storage(page: Any, tmp_path: Path, absent: str) -> None:
     for kind in ("localStorage", "sessionStorage"):
         page.add_init_script(f"Object.defineProperty(window, '{kind}', {{get() {{ {absent} }}}})")
-    make_bucket(page, f"forgetful-{absent[:5]}")
+    create_bucket(page, f"forgetful-{absent[:5]}")
     assert page.get_by_text("Upload files…").is_visible()
     (tmp_path / "large").write_bytes(bytes(17 << 20))
     page.locator(FILES).set_input_files(tmp_path / "large")
@@ -117,7 +117,7 @@ def test_unreachable_object_store_is_reported(
 ) -> None:
     """Firefox needs a self-signed certificate accepted per port. A deleted file differs."""
     objects = cloud.env["AWS_ENDPOINT_URL"]
-    make_bucket(page, "unreached")
+    create_bucket(page, "unreached")
     for name in ("gone", "late"):
         (tmp_path / name).write_text("x")
 
@@ -139,7 +139,7 @@ def test_unreachable_object_store_is_reported(
 
 @pytest.mark.long
 def test_a_cancelled_upload_leaves_no_parts(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
-    make_bucket(page, "cancelled")
+    create_bucket(page, "cancelled")
     (tmp_path / "large").write_bytes(os.urandom(17 << 20))
 
     def cancel(route: Any) -> None:
@@ -156,7 +156,7 @@ def test_a_cancelled_upload_leaves_no_parts(page: Any, cloud: RunningCloud, tmp_
 @pytest.mark.long
 def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
     """The fixture also checks that no leave-page prompt appears."""
-    make_bucket(page, "both-ways")
+    create_bucket(page, "both-ways")
     for name in ("first", "second"):
         (tmp_path / name).write_text(name)
     page.locator(FILES).set_input_files(tmp_path / "first")
@@ -176,7 +176,7 @@ def test_download_does_not_interrupt_upload(page: Any, tmp_path: Path) -> None:
 @pytest.mark.long
 def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
     """It stays despite many later uploads. An empty folder also gets a message."""
-    make_bucket(page, "in-sight")
+    create_bucket(page, "in-sight")
     page.locator(FILES).dispatch_event("change")
     page.get_by_text("There are no files in it.").wait_for()
     files = [tmp_path / f"{number:03}" for number in range(120)]
@@ -192,7 +192,7 @@ def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
 @pytest.mark.long
 def test_unreadable_file_does_not_block_folder_upload(page: Any, tmp_path: Path) -> None:
     """The file has a Latin-1 name, as in old archives."""
-    make_bucket(page, "half-read")
+    create_bucket(page, "half-read")
     for name in (b"good", b"gr\xfcn"):
         (tmp_path / os.fsdecode(name)).write_text("x")
     data = {"items": [], "files": [str(tmp_path)], "dragOperationsMask": 1}
@@ -206,7 +206,7 @@ def test_unreadable_file_does_not_block_folder_upload(page: Any, tmp_path: Path)
 @pytest.mark.long
 def test_utf8_text_upload_gets_charset(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """This also holds if a character straddles the end of the inspected prefix."""
-    make_bucket(page, "texts")
+    create_bucket(page, "texts")
     texts = {"new.txt": ("中" * 30_000).encode(), "old.txt": "Grüße".encode("latin-1")}
     for name, text in texts.items():
         (tmp_path / name).write_bytes(text)

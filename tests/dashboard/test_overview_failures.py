@@ -25,7 +25,7 @@ def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleSite) -> 
 
     rule = {"event_type": "compute.instance.*"}
     alarm = {"name": "busy", "type": "event", "event_rule": rule, "state": "alarm"}
-    assert own_site.ask(member, "POST", "/alarming/v2/alarms", alarm).status == 201
+    assert own_site.call_api(member, "POST", "/alarming/v2/alarms", alarm).status == 201
     member.post("/console/volumes", name="data", size="1")
     member.until("/console/volumes", "data available")
 
@@ -52,11 +52,11 @@ def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleSite) -> 
 def create_unschedulable_server(site: ConsoleSite, member: Person) -> None:
     """Create a server in a cloud without hosts."""
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
-    flavor_id = site.ask(Person(site), "POST", "/compute/v2.1/flavors", {"flavor": flavor}).body[
-        "flavor"
-    ]["id"]
+    flavor_id = site.call_api(
+        Person(site), "POST", "/compute/v2.1/flavors", {"flavor": flavor}
+    ).body["flavor"]["id"]
     image = {"name": "disk", "disk_format": "raw", "container_format": "bare"}
-    image_id = site.ask(member, "POST", "/image/v2/images", image).body["id"]
+    image_id = site.call_api(member, "POST", "/image/v2/images", image).body["id"]
     assert member.put(f"/console/image/{image_id}/file", bytes(4096)).status < 300
     server = {"name": "web", "flavorRef": flavor_id, "imageRef": image_id}
-    assert site.ask(member, "POST", "/compute/v2.1/servers", {"server": server}).status == 202
+    assert site.call_api(member, "POST", "/compute/v2.1/servers", {"server": server}).status == 202

@@ -14,7 +14,7 @@ from core.auth.s3_signature import FOR_ORIGIN
 from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
 from dashboard.request_context import sent
 from tests.dashboard.things import fill
-from tests.dashboard.visitor import Seen, Visitor
+from tests.dashboard.visitor import LoadedPage, Visitor
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
@@ -65,7 +65,7 @@ def test_object_preview_never_executes_content(admin: Visitor) -> None:
     admin.post("/console/buckets", name="shown")
     markup = "<script>alert('ü')</script>"
 
-    def page_of(kind: str, body: str) -> Seen:
+    def page_of(kind: str, body: str) -> LoadedPage:
         [url] = json.loads(admin.sign("shown", {"method": "PUT", "name": "it"}).text)
         urlopen(
             Request(url, body.encode(), {"Content-Type": kind}, method="PUT"), timeout=60

@@ -25,10 +25,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
     opened.close()
 
 
-def made(site: ConsoleSite, admin: Person, **attributes: Any) -> str:
+def create_volume(site: ConsoleSite, admin: Person, **attributes: Any) -> str:
     """Create a volume, wait until it is available, and return its ID."""
     path = f"/volume/v3/{'a' * 32}/volumes"
-    reply = site.ask(admin, "POST", path, {"volume": {"size": 1, **attributes}})
+    reply = site.call_api(admin, "POST", path, {"volume": {"size": 1, **attributes}})
     assert reply.status == 202, reply
     admin.until("/console/volumes", f"{attributes['name']} available")
     return str(reply.body["volume"]["id"])
@@ -49,8 +49,8 @@ def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
     """The time is chosen on a timeline, no data is copied, and the new page shows that time."""
     admin = Person(site)
     kind = {"name": "day-back", "extra_specs": {"ringstack:retention_s": "86400"}}
-    site.ask(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": kind})
-    volume = made(site, admin, name="ledger", volume_type="day-back")
+    site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": kind})
+    volume = create_volume(site, admin, name="ledger", volume_type="day-back")
     site.run(write(site, volume, b"a"))
     site.env.advance(600)
     site.run(write(site, volume, b"b"))
@@ -73,7 +73,7 @@ def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
 def test_volume_extend_snapshot_and_revert(site: ConsoleSite) -> None:
     """The page also explains that the volume's type retains no history."""
     admin = Person(site)
-    volume = made(site, admin, name="plain")
+    volume = create_volume(site, admin, name="plain")
     volume_path = f"/console/volume/{volume}"
     assert "keep snapshots alone" in admin.get(volume_path).main
     assert admin.post(f"{volume_path}/grow", size="1").status == 400
@@ -104,9 +104,9 @@ def test_history_window_of_volume() -> None:
 def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
     """It refreshes during a snapshot, and briefly after a detach, which no API reports."""
     admin, again = Person(site), "//meta[@http-equiv='refresh']/@content"
-    volume = made(site, admin, name="busy")
+    volume = create_volume(site, admin, name="busy")
     volume_path, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
-    site.ask(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
+    site.call_api(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
     assert not admin.until(volume_path, "Restore").values(again)
 
     async def put(table: Any, status: str, chosen: Any) -> None:

@@ -17,7 +17,7 @@ from authd.identity import users
 from dashboard.pages.identity.project_members import grants_of, roles_of
 from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
-from tests.dashboard.visitor import Seen
+from tests.dashboard.visitor import LoadedPage
 from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
@@ -35,21 +35,23 @@ def admin(site: ConsoleSite) -> Person:
     return Person(site)
 
 
-def told(page: Seen) -> dict[str, str]:
+def login_details(page: LoadedPage) -> dict[str, str]:
     """Return the login details that a page shows for a new user."""
     [text] = page.values("//section[@role='status']//pre/text()")
     return dict(line.split(": ", 1) for line in text.splitlines()[1:])
 
 
-def let_in(admin: Person, name: str, role: str = "member", path: str = "/console/people") -> str:
+def add_colleague(
+    admin: Person, name: str, role: str = "member", path: str = "/console/people"
+) -> str:
     """Add a user through the form and return the generated password."""
-    return told(admin.post(path, name=name, role=role))["Password"]
+    return login_details(admin.post(path, name=name, role=role))["Password"]
 
 
 def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
     """A generated password is shown once and works. An existing user keeps theirs."""
     created = admin.post("/console/people", name="ada", role="member")
-    password = told(created)["Password"]
+    password = login_details(created)["Password"]
     assert password not in admin.get("/console/people").text
     ada = Person(site, "ada", password)
     assert "Your role in admin: member" in ada.get("/console/people").main
@@ -59,7 +61,7 @@ def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
     refused = admin.post("/console/people", name="ada", role="reader", password="other-secret")
     assert "has an account already" in refused.values("//p[@role='alert']/text()")[0]
     set_by_admin = admin.post("/console/people", name="grace", role="reader", password="of-my-own")
-    assert told(set_by_admin)["Password"] == "of-my-own"
+    assert login_details(set_by_admin)["Password"] == "of-my-own"
 
 
 def test_failed_grant_leaves_no_user_behind(admin: Person) -> None:
@@ -73,7 +75,7 @@ def test_failed_grant_leaves_no_user_behind(admin: Person) -> None:
 
 def test_roles_can_be_revoked(admin: Person) -> None:
     """A malformed grant path is rejected."""
-    let_in(admin, "leaver")
+    add_colleague(admin, "leaver")
     page = admin.get("/console/people")
     [grant] = page.values("//tr[contains(., 'leaver')]//input[@name='grant']/@value")
     left = admin.post("/console/people/take", grant=[grant], back="/console/people")
@@ -86,12 +88,12 @@ def test_roles_can_be_revoked(admin: Person) -> None:
 
 def test_user_can_be_disabled_and_enabled(site: ConsoleSite, admin: Person) -> None:
     """The user's page also resets the password."""
-    old = let_in(admin, "margaret")
+    old = add_colleague(admin, "margaret")
     user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
     assert "Locked out" in admin.post(f"{user_path}/lock").main
     assert "Log in" in Person(site, "margaret", old).get("/console/keys").text
     assert "Can log in" in admin.post(f"{user_path}/unlock").main
-    new = told(admin.post(f"{user_path}/password"))["Password"]
+    new = login_details(admin.post(f"{user_path}/password"))["Password"]
     assert "margaret" in Person(site, "margaret", new).get("/console/account").main
     user = user_path.rpartition("/")[2]
     assert "Delete this user" in admin.post("/console/users/delete", kind="user", user=[user]).main
@@ -101,7 +103,7 @@ def test_user_can_be_disabled_and_enabled(site: ConsoleSite, admin: Person) -> N
 
 def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Person) -> None:
     """The group is created, filled, granted a role on another project, and emptied."""
-    password = let_in(admin, "valentina")
+    password = add_colleague(admin, "valentina")
     group_path = admin.post("/console/groups", name="crew").path
     assert "There is no user named who." in admin.post(f"{group_path}/add", name="who").main
     assert "1 person in this group" in admin.post(f"{group_path}/add", name="valentina").main
@@ -114,7 +116,7 @@ def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Perso
 
 def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
     """The browser that changes it stays logged in, and all other sessions end."""
-    old = let_in(admin, "yuri")
+    old = add_colleague(admin, "yuri")
     here, elsewhere = Person(site, "yuri", old), Person(site, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
     assert "same way twice" in here.post("/console/account", **{**fields, "again": "x"}).main
@@ -125,7 +127,7 @@ def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
 
 def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) -> None:
     """The user then continues to the requested page."""
-    password = let_in(admin, "alexei")
+    password = add_colleague(admin, "alexei")
     site.env.advance(91 * 86_400)
     person = Person(site, "alexei", "wrong")
     refused = person.log_in("alexei", password)
@@ -141,13 +143,16 @@ def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) 
 
 def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> None:
     """The domain role applies, not the project role. The admin role cannot be granted."""
-    password = let_in(admin, "boss")
+    password = add_colleague(admin, "boss")
     site.run(_manage_domain(site, "boss"))
     boss = Person(site, "boss", password)
     page = boss.get("/console/people")
     assert len(site.calls) <= API_CALLS_MAX
     assert "Let somebody in" in page.main
-    assert told(boss.post("/console/people", name="svetlana", role="reader"))["Name"] == "svetlana"
+    assert (
+        login_details(boss.post("/console/people", name="svetlana", role="reader"))["Name"]
+        == "svetlana"
+    )
     assert "admin" in boss.get("/console/users").main
     refused = boss.post("/console/people", name="rasputin", role="admin")
     assert refused.status == 400
@@ -155,7 +160,7 @@ def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> No
 
 
 def test_domain_manager_needs_no_project(site: ConsoleSite, admin: Person) -> None:
-    password = let_in(admin, "steward")
+    password = add_colleague(admin, "steward")
     page = admin.get("/console/people")
     grants = page.values("//tr[contains(., 'steward')]//input[@name='grant']/@value")
     admin.post("/console/people/take", grant=grants, back="/console/people")
@@ -164,13 +169,13 @@ def test_domain_manager_needs_no_project(site: ConsoleSite, admin: Person) -> No
     assert "You are in no project yet" in steward.get("/console/people").main
     assert "people have an account" in steward.get("/console/users").main
     project_path = steward.post("/console/projects", name="gemini").path
-    assert told(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
+    assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
 
 async def _manage_domain(site: ConsoleSite, name: str) -> None:
     async with site.authority.database.write() as db:
-        user = await users.named(db, "default", name)
-        role = await roles.named(db, "", "manager")
+        user = await users.get_by_name(db, "default", name)
+        role = await roles.get_by_name(db, "", "manager")
         assert user is not None
         assert role is not None
         await grants.grant(db, ("user", user["id"]), ("domain", "default"), role["id"])
@@ -178,7 +183,7 @@ async def _manage_domain(site: ConsoleSite, name: str) -> None:
 
 def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> None:
     """They see their projects and limits, but no other users and no forbidden forms."""
-    member = Person(site, "plain", let_in(admin, "plain"))
+    member = Person(site, "plain", add_colleague(admin, "plain"))
     assert "Administrators see here who else is" in member.get("/console/people").main
     assert "Only who looks after people" in member.get("/console/users").main
     projects = member.get("/console/projects")
@@ -301,7 +306,7 @@ def test_identity_provider_can_be_managed(admin: Person) -> None:
 
 
 def test_members_cannot_see_providers(site: ConsoleSite, admin: Person) -> None:
-    member = Person(site, "visitor", let_in(admin, "visitor"))
+    member = Person(site, "visitor", add_colleague(admin, "visitor"))
     assert "Only who runs this cloud" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
@@ -311,7 +316,7 @@ def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Pe
 
     Uploads send the same mark, so they cannot continue as the next user.
     """
-    password, tabs = let_in(admin, "next"), Person(site)
+    password, tabs = add_colleague(admin, "next"), Person(site)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
     assert tabs.post("/console/keys", shown_in=mark).status == 200
@@ -324,7 +329,7 @@ def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Pe
 def test_commands_for_administrators_use_user_ids(site: ConsoleSite, admin: Person) -> None:
     """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
-    password = let_in(admin, name, "reader")
+    password = add_colleague(admin, name, "reader")
     snippets = Person(site, name, password).get("/console/keys").values("//code/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))

@@ -29,7 +29,7 @@ PLACE = "arn:aws:s3:::pictures"
 NARROW = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
 
 
-def said(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
+def sentences(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
     """Return the summary sentences for a policy."""
     lines = lines_of(Rules(policy_of(*policy_statements), **rules), "pictures", {PROJECT: "demo"})
     return [f"{line.who} {line.sentence}" for line in lines]
@@ -65,13 +65,13 @@ def policy_of(*policy_statements: dict[str, Any]) -> str:
     ],
 )  # fmt: skip
 def test_statement_is_described_in_words(change: dict[str, Any], sentence: str) -> None:
-    assert said(PUBLIC | change) == [sentence]
+    assert sentences(PUBLIC | change) == [sentence]
 
 
 def test_acls_are_described_in_words() -> None:
     """Covers S3 and Swift ACLs, with anonymous access listed first."""
     grants = [("c" * 64, "WRITE"), ("AllUsers", "READ")]
-    assert said(grants=grants, read=".r:*,.rlistings,x:*") == [
+    assert sentences(grants=grants, read=".r:*,.rlistings,x:*") == [
         "Everybody may list names here, by its access control list",
         "Everybody may read, list names here, by the list of the container",
         "the project cccccccc… may write new objects here, by its access control list",

@@ -25,7 +25,7 @@ from tests.support.running_cloud import RunningCloud
 from tests.support.virtual_time import World, run
 
 
-def ask(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) -> Any:
+def api_request(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) -> Any:
     """Send an API request with a visitor's token and return the JSON body."""
     kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
@@ -50,14 +50,16 @@ def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleSite
     other_tenant.post("/console/networks", name="trap", range="10.9.0.0/24", way="")
     attributes = {"name": "trap", "disk_format": "raw", "container_format": "bare"}
     for owner, name in ((admin, "mine"), (other_tenant, "trap")):
-        image = own_site.ask(owner, "POST", "/image/v2/images", {**attributes, "name": name}).body
+        image = own_site.call_api(
+            owner, "POST", "/image/v2/images", {**attributes, "name": name}
+        ).body
         owner.put(f"/console/image/{image['id']}/file", bytes(512))
     network = {"network": {"name": "own"}}
-    network_id = own_site.ask(admin, "POST", "/network/v2.0/networks", network).body["network"][
-        "id"
-    ]
+    network_id = own_site.call_api(admin, "POST", "/network/v2.0/networks", network).body[
+        "network"
+    ]["id"]
     flavor = {"name": "least", "ram": 64, "vcpus": 1, "disk": 1}
-    own_site.ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    own_site.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     form = admin.get("/console/servers/new")
     images = form.values("//select[@name='image']/option/text()")
     assert (images[0], images[-1]) == ("mine", "trap (another project's)")
@@ -72,14 +74,14 @@ def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleSite
 def test_service_rejection_breaks_no_page(admin: Visitor, cloud: RunningCloud) -> None:
     """Glance errors are HTML unless JSON is requested. A restricted token leads to login."""
     token = admin.cookie() or ""
-    user = ask(admin, "GET", "/identity/v3/auth/tokens", **{"X-Subject-Token": token})["token"][
-        "user"
-    ]["id"]
+    user = api_request(admin, "GET", "/identity/v3/auth/tokens", **{"X-Subject-Token": token})[
+        "token"
+    ]["user"]["id"]
     services = ("identity", "compute", "network")
     rules = [{"service": service, "method": "GET", "path": "/**"} for service in services]
     body = {"application_credential": {"name": "look", "access_rules": rules}}
     path = f"/identity/v3/users/{user}/application_credentials"
-    credential = ask(admin, "POST", path, body)["application_credential"]
+    credential = api_request(admin, "POST", path, body)["application_credential"]
     payload = {"id": credential["id"], "secret": credential["secret"]}
     identity = {"methods": ["application_credential"], "application_credential": payload}
     data = json.dumps({"auth": {"identity": identity}}).encode()

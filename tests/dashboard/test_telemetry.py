@@ -53,24 +53,26 @@ def test_chart_without_data_is_omitted() -> None:
 
 def server_of(site: ConsoleSite, person: Person) -> str:
     """Create a server and return its ID. It finds no host, but still has a page."""
-    project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     prefix = VOLUME.format(project)
-    disk = site.ask(person, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body["volume"]
+    disk = site.call_api(person, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body[
+        "volume"
+    ]
     person.until("/console/volumes", "available")
     boot = {"uuid": disk["id"], "source_type": "volume", "destination_type": "volume"}
     size = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
-    flavor = site.ask(Person(site), "POST", f"{COMPUTE}/flavors", {"flavor": size}).body["flavor"][
-        "id"
-    ]
+    flavor = site.call_api(Person(site), "POST", f"{COMPUTE}/flavors", {"flavor": size}).body[
+        "flavor"
+    ]["id"]
     attributes: dict[str, Any] = {"name": "web", "flavorRef": flavor, "networks": []}
     attributes["block_device_mapping_v2"] = [{**boot, "boot_index": 0}]
-    site.ask(
+    site.call_api(
         person,
         "POST",
         f"{prefix}/volumes/{disk['id']}/action",
         {"os-set_bootable": {"bootable": True}},
     )
-    reply = site.ask(person, "POST", f"{COMPUTE}/servers", {"server": attributes})
+    reply = site.call_api(person, "POST", f"{COMPUTE}/servers", {"server": attributes})
     assert reply.status == 202, reply
     return str(reply.body["server"]["id"])
 
@@ -78,7 +80,7 @@ def server_of(site: ConsoleSite, person: Person) -> str:
 def measure(site: ConsoleSite, server: str, meter: str, *values: float) -> None:
     """Store `values` as if the host had reported them once a minute until now."""
     admin = Person(site)
-    project = site.ask(Person(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
+    project = site.call_api(Person(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
     resource = {
         "id": server,
         "project_id": project.body["projects"][0]["id"],
@@ -88,7 +90,7 @@ def measure(site: ConsoleSite, server: str, meter: str, *values: float) -> None:
         "flavor_name": "small",
         "metrics": {meter: {"archive_policy_name": "medium"}},
     }
-    created = site.ask(admin, "POST", f"{METRIC}/resource/instance", resource)
+    created = site.call_api(admin, "POST", f"{METRIC}/resource/instance", resource)
     assert created.status == 201, created
     now_s = site.env.wall_us() / 1_000_000 - 5
     measures = [
@@ -96,7 +98,9 @@ def measure(site: ConsoleSite, server: str, meter: str, *values: float) -> None:
         for back, value in enumerate(reversed(values))
     ]
     metric = created.body["metrics"][meter]
-    assert site.ask(admin, "POST", f"{METRIC}/metric/{metric}/measures", measures).status == 202
+    assert (
+        site.call_api(admin, "POST", f"{METRIC}/metric/{metric}/measures", measures).status == 202
+    )
 
 
 def test_server_metrics_page(site: ConsoleSite) -> None:
@@ -115,8 +119,10 @@ def test_server_metrics_page(site: ConsoleSite) -> None:
 
 def test_volume_page_links_to_its_metrics(site: ConsoleSite) -> None:
     person = Person(site, "demo", "demo")
-    project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
-    created = site.ask(person, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}})
+    project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    created = site.call_api(
+        person, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}}
+    )
     volume_path = f"/console/volume/{created.body['volume']['id']}"
     assert f"{volume_path}/measurements" in person.get(volume_path).values("//a/@href")
     assert person.get(f"{volume_path}/measurements?span=week").status == 200
@@ -129,7 +135,9 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         person, objects, apps = Person(site, "demo", "demo"), site.objects, InProcessClient()
         assert objects is not None
         apps.add(*site.plane.apps)
-        project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+        project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0][
+            "id"
+        ]
         metrics_path, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
         person.post("/console/buckets", name="pages")
         assert "Nothing was measured" in person.get(metrics_path).main
@@ -198,13 +206,13 @@ def test_api_requests_are_counted_per_calling_project(site: ConsoleSite) -> None
 
     def counted() -> list[float]:
         site.env.advance(60)
-        site.run(site.plane.requests.keep())
-        samples = site.ask(person, "GET", "/metering/v2/meters/api.request").body
+        site.run(site.plane.requests.store())
+        samples = site.call_api(person, "GET", "/metering/v2/meters/api.request").body
         return [sample["counter_volume"] for sample in samples]
 
     before = counted()
     for caller, path in ((person, "flavors"), (person, "servers/none"), (admin, "flavors")):
-        site.ask(caller, "GET", f"{COMPUTE}/{path}")
+        site.call_api(caller, "GET", f"{COMPUTE}/{path}")
     assert counted() == [3, *before]  # Includes the previous query.
-    (meter,) = site.ask(person, "GET", "/metering/v2/meters?unique=true").body
+    (meter,) = site.call_api(person, "GET", "/metering/v2/meters?unique=true").body
     assert (meter["name"], meter["type"]) == ("api.request", "delta")

@@ -11,7 +11,7 @@ from typing import Any
 
 import boto3
 
-from tests.dashboard.test_strangers import ask
+from tests.dashboard.test_strangers import api_request
 from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
@@ -53,14 +53,14 @@ def wait(is_so: Callable[[], Any]) -> None:
         time.sleep(0.2)
 
 
-class Things:
+class CloudResources:
     """API client for the admin's resources. Each `kind` is a key of `LISTS`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.visitor, env = Visitor(cloud), cloud.env
         self.visitor.log_in("admin", env["OS_PASSWORD"])
         subject = {"X-Subject-Token": self.visitor.cookie() or ""}
-        token = ask(self.visitor, "GET", "/identity/v3/auth/tokens", **subject)["token"]
+        token = api_request(self.visitor, "GET", "/identity/v3/auth/tokens", **subject)["token"]
         self.own, self.me = token["project"]["id"], token["user"]["id"]
         self.s3: Any = boto3.client(
             "s3",
@@ -70,12 +70,12 @@ class Things:
             aws_secret_access_key=env["AWS_SECRET_ACCESS_KEY"],
         )
 
-    def ask(self, method: str, path: str, body: Any = b"") -> Any:
+    def api_request(self, method: str, path: str, body: Any = b"") -> Any:
         """Send one API request and return the decoded response.
 
         In `path`, `{own}` expands to the project ID and `{me}` to the user ID.
         """
-        return ask(self.visitor, method, path.format(own=self.own, me=self.me), body)
+        return api_request(self.visitor, method, path.format(own=self.own, me=self.me), body)
 
     def post(self, path: str, **fields: str) -> None:
         """Submit a console form and assert that it succeeds."""
@@ -84,7 +84,7 @@ class Things:
 
     def all(self, kind: str) -> list[dict[str, Any]]:
         """Return all resources of a kind."""
-        listing = self.ask("GET", LISTS[kind])
+        listing = self.api_request("GET", LISTS[kind])
         if isinstance(listing, dict):
             [listing, *_] = (value for value in listing.values() if isinstance(value, list))
         return [
@@ -100,7 +100,7 @@ class Things:
     def make(self, kind: str, wrapper: str, **attributes: Any) -> str:
         """Create a resource, wait for its kind to settle, and return its ID."""
         path = LISTS[kind].removesuffix("/detail")
-        created = self.ask("POST", path, {wrapper: attributes} if wrapper else attributes)
+        created = self.api_request("POST", path, {wrapper: attributes} if wrapper else attributes)
         if kind != "image":  # An image stays queued until its data is uploaded.
             self.settle(kind)
         created = created.get(wrapper or kind, created)
@@ -113,6 +113,6 @@ class Things:
 
 def fill(cloud: RunningCloud, bucket: str, names: list[str]) -> None:
     """Create empty objects with the given names in a bucket."""
-    s3 = Things(cloud).s3
+    s3 = CloudResources(cloud).s3
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda name: s3.put_object(Bucket=bucket, Key=name), names))

@@ -15,7 +15,7 @@ from dashboard.login import cookie_at
 from tests.support.running_cloud import RunningCloud
 
 
-class Seen(NamedTuple):
+class LoadedPage(NamedTuple):
     """The final response after all redirects."""
 
     status: int
@@ -58,33 +58,33 @@ class Visitor:
             Cookie(0, name, value, None, False, host, False, False, path, True, False, None, False, None, None, {})
         )  # fmt: skip
 
-    def get(self, path: str, **headers: str) -> Seen:
+    def get(self, path: str, **headers: str) -> LoadedPage:
         """Send a GET request and follow redirects."""
         return self._send(Request(self.site + path, headers=headers))
 
-    def post(self, path: str, origin: str = "", **fields: str | list[str]) -> Seen:
+    def post(self, path: str, origin: str = "", **fields: str | list[str]) -> LoadedPage:
         """Submit a form, by default from the console's origin."""
         data = urlencode(fields, doseq=True).encode()
         return self.send(path, data, {"Origin": origin or self.site})
 
-    def send(self, path: str, data: bytes, headers: dict[str, str]) -> Seen:
+    def send(self, path: str, data: bytes, headers: dict[str, str]) -> LoadedPage:
         """Send a POST request with only the given headers."""
         return self._send(Request(self.site + path, data, headers))
 
-    def sign(self, bucket: str, *uploads: dict[str, Any]) -> Seen:
+    def sign(self, bucket: str, *uploads: dict[str, Any]) -> LoadedPage:
         """Request signed upload URLs, as the page's script does."""
         headers = {"Origin": self.site, "Content-Type": "application/json"}
         url = f"{self.site}/console/bucket/{bucket}/sign"
         return self._send(Request(url, json.dumps(uploads).encode(), headers))
 
-    def log_in(self, name: str, password: str) -> Seen:
+    def log_in(self, name: str, password: str) -> LoadedPage:
         """Log in through the login form."""
         return self.post("/console/login", name=name, password=password)
 
-    def _send(self, request: Request) -> Seen:
+    def _send(self, request: Request) -> LoadedPage:
         try:
             with self._opener.open(request, timeout=60) as response:
-                return Seen(response.status, response.url, response.read().decode())
+                return LoadedPage(response.status, response.url, response.read().decode())
         except HTTPError as error:
             with error:
-                return Seen(error.code, error.url, error.read().decode())
+                return LoadedPage(error.code, error.url, error.read().decode())

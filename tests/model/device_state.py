@@ -13,7 +13,7 @@ from objectd.index import rows
 from objectd.log import record as records
 
 
-class Kept(NamedTuple):
+class StoredRegister(NamedTuple):
     """A register's ballot, flags, size, expiry and three body parts."""
 
     ballot: bytes
@@ -50,7 +50,7 @@ class State:
     """The expected registers, blobs, range stages and promise ceiling of a device."""
 
     def __init__(self) -> None:
-        self.registers: dict[RegisterKey, Kept] = {}
+        self.registers: dict[RegisterKey, StoredRegister] = {}
         self.blobs: dict[BlobKey, bytes] = {}
         self.stages: dict[bytes, int] = defaultdict(int)
         self.floors: dict[bytes, bytes] = {}
@@ -63,7 +63,7 @@ class State:
         twin.floors = dict(self.floors)
         return twin
 
-    def accept(self, key: RegisterKey, register: Kept) -> None:
+    def accept(self, key: RegisterKey, register: StoredRegister) -> None:
         current = self.registers.get(key)
         if current is None or register.ballot > current.ballot:
             self.registers[key] = register
@@ -102,10 +102,10 @@ def state_of(device: Device) -> State:
         header = records.decode_header(raw)
         logged, _ = records.check_prefix(raw, header)
         assert logged == key[1:17] + name, "a row points at another record"
-        body = raw[row.place.length - row.whole_bytes :]
+        body = raw[row.place.length - row.total_body_bytes :]
         assert wire.digest_of(body) == row.digest
         front = row.summary_bytes + row.meta_bytes
-        register = Kept(
+        register = StoredRegister(
             row.ballot,
             row.flags,
             row.size,

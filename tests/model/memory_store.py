@@ -22,7 +22,13 @@ from ring.policy import Policy
 from store import version_order
 from store.contract import AttributeChange, Change, Check, Choose, Deleted, Finish, VersionDelete
 from store.names import check_names, version_summary
-from store.object_lock import check_change, check_removal, check_whole, is_locked, with_default
+from store.object_lock import (
+    check_change,
+    check_removal,
+    check_self_contained,
+    is_locked,
+    with_default,
+)
 from store.record import (
     OBJECTS,
     PARTS,
@@ -44,7 +50,7 @@ from store.record import (
     VersionRow,
     Versions,
 )
-from store.versions import is_gone
+from store.versions import is_removed_by_expiry
 
 
 class Entry(NamedTuple):
@@ -337,7 +343,7 @@ class MemoryStore:
             retained = self._all(where)
             if (
                 retained
-                and is_gone(retained[0].record, state)
+                and is_removed_by_expiry(retained[0].record, state)
                 and self._is_over(retained[0].record)
             ):
                 del retained[0]
@@ -513,7 +519,7 @@ class MemoryStore:
         container = self._containers[where.account, where.container].attributes
         if unless_locked:
             check_removal(old.attributes, self._clock(), bypass=False)
-        check_whole(container, old.attributes, draft.attributes)
+        check_self_contained(container, old.attributes, draft.attributes)
         check_change(old.attributes, draft.attributes, self._clock(), bypass=bypass_lock)
         draft = draft._replace(
             size=old.size if draft.size is None else draft.size, parts=draft.parts or old.parts

@@ -65,7 +65,7 @@ def rows(epoch: Epoch, width: int) -> list[tuple[int, ...]]:
     return [tuple(table[first : first + width]) for first in range(0, len(table), width)]
 
 
-def held(epoch: Epoch, width: int) -> Counter[int]:
+def partition_counts(epoch: Epoch, width: int) -> Counter[int]:
     """Return the number of partitions on each device, keyed by device ID."""
     return Counter(device_id for row in rows(epoch, width) for device_id in row)
 

@@ -15,7 +15,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from core.checksum import block_sums
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device, DeviceIdentity
@@ -26,7 +26,7 @@ from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from sim.faults import quiet
 from sim.loop import SimLoop
-from tests.model.device_state import Kept, State, check_derived, state_of
+from tests.model.device_state import State, StoredRegister, check_derived, state_of
 
 IDENTITY = DeviceIdentity(0, "d0", "test", 2, 9)
 RANGES = (b"r" * 16, b"s" * 16)
@@ -35,14 +35,16 @@ BLOBS = tuple(b"%016d" % number for number in range(3))
 CAPACITY = FULL_RESERVE_BYTES + (1 << 20)
 
 
-def register_of(range_number: int, name_number: int, version: int) -> tuple[str, Any, Kept]:
+def register_of(
+    range_number: int, name_number: int, version: int
+) -> tuple[str, Any, StoredRegister]:
     """Return a register write derived deterministically from the arguments.
 
     A ballot must always identify the same value.
     """
     chance = random.Random(f"{range_number} {name_number} {version}")
-    register = Kept(
-        make_ballot(0, version * 1000, version % 3),
+    register = StoredRegister(
+        pack_ballot(0, version * 1000, version % 3),
         chance.choice((0, wire.LIVE, wire.LIVE)),
         chance.randrange(1000),
         chance.choice((0, 0, 500, 600)),
@@ -66,13 +68,13 @@ blobs = st.builds(blob_of, st.integers(0, len(BLOBS) - 1), st.integers(0, 2))
 drops = st.tuples(st.just("drop"), st.lists(st.sampled_from(BLOBS), min_size=1), st.none())
 fences = st.tuples(st.just("fence"), st.sampled_from(RANGES), st.integers(1, 4))
 floors = st.builds(
-    lambda range_id, clock, stage: ("floor", range_id, make_ballot(stage, clock, 1)),
+    lambda range_id, clock, stage: ("floor", range_id, pack_ballot(stage, clock, 1)),
     st.sampled_from(RANGES),
     st.integers(0, 40_000),
     st.integers(0, 2),
 )
 forgets = st.builds(
-    lambda range_id, name, version: ("forget", (range_id, name), make_ballot(0, version * 1000, 9)),
+    lambda range_id, name, version: ("forget", (range_id, name), pack_ballot(0, version * 1000, 9)),
     st.sampled_from(RANGES),
     st.sampled_from(NAMES),
     st.integers(1, 30),

@@ -10,7 +10,7 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from objectd import wire
 from objectd.index import rows
 from objectd.index.listing import Pager, list_page
@@ -72,7 +72,7 @@ def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: boo
     flags = (wire.LIVE if live else 0) | (rows.DAMAGED if damaged else 0)
     summary = msgspec.msgpack.encode(f"{name} {version}") if live and not damaged else b""
     row = RegisterRow(
-        make_ballot(0, version, 1),
+        pack_ballot(0, version, 1),
         flags,
         1,
         0,

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from core.checksum import block_sums
 from core.errors import Corrupt
 from objectd import wire
@@ -21,7 +21,7 @@ from objectd.log import record as records
 from objectd.state import DeviceState, save_state
 from sim.disk import DiskState, SimDisk
 from sim.faults import quiet
-from tests.model.device_state import Kept, State, check_derived, state_of
+from tests.model.device_state import State, StoredRegister, check_derived, state_of
 from tests.support.virtual_time import World, run
 
 IDENTITY = DeviceIdentity(0, "d0", "test", 2, 9)
@@ -29,9 +29,9 @@ RANGE = b"r" * 16
 SEGMENT = "log/00000001.seg"
 
 
-def register(number: int, version: int = 1) -> tuple[bytes, Kept]:
-    record = Kept(
-        make_ballot(0, version * 1000, 1), wire.LIVE, 7, 0, b"sum", b"m" * 40, b"inline%d" % version
+def register(number: int, version: int = 1) -> tuple[bytes, StoredRegister]:
+    record = StoredRegister(
+        pack_ballot(0, version * 1000, 1), wire.LIVE, 7, 0, b"sum", b"m" * 40, b"inline%d" % version
     )
     return b"name %d" % number, record
 
@@ -314,7 +314,7 @@ def test_flipped_bit_in_large_body_spares_rest_of_last_group(
     A torn write would leave zeros, so a body without them counts as damaged and not torn.
     """
     meta = random.Random(1).randbytes(body_bytes)
-    large = Kept(make_ballot(0, 1000, 1), wire.LIVE, 7, 0, b"sum", meta, b"inline")
+    large = StoredRegister(pack_ballot(0, 1000, 1), wire.LIVE, 7, 0, b"sum", meta, b"inline")
     group = [("register", register(1)), ("register", (b"large", large)), ("register", register(2))]
     built = Built([("register", register(0))], group)
     data = built.platter.files[SEGMENT]

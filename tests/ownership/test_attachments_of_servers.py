@@ -31,7 +31,7 @@ class Attaching:
         (self.id,) = (name for name, (volume, *_) in all_attachments if volume == self.volume)
         self.action, self.path = f"/volumes/{self.volume}/action", f"/attachments/{self.id}"
 
-    def ask(self, method: str, path: str, body: Any = None, who: str = "demo") -> int:
+    def request_status(self, method: str, path: str, body: Any = None, who: str = "demo") -> int:
         """Send a request to Block Storage and return its HTTP status."""
         block = {"prefix": "/volume/v3", "version": "volume 3.70"}
         return self.site.call(method, path, body, who=who, **block).status  # type: ignore[arg-type]
@@ -39,7 +39,7 @@ class Attaching:
     @property
     def status(self) -> str:
         """The status of the volume."""
-        return self.site.volumes.held[self.volume].status
+        return self.site.volumes.all_volumes[self.volume].status
 
 
 @pytest.fixture
@@ -50,17 +50,17 @@ def one(tmp_path: Path) -> Iterator[Attaching]:
 
 def test_volume_actions_cannot_detach_from_server(one: Attaching) -> None:
     """Legacy and forced detach actions are rejected, even for an administrator."""
-    one.site.settle()
+    one.site.run_until_idle()
     for body in (
         {"os-detach": {}},
         {"os-terminate_connection": {"connector": {"ip": "192.0.2.1"}}},
         {"os-force_detach": {"connector": CONNECTOR}},
         {"os-reset_status": {"status": "available", "attach_status": "detached"}},
     ):
-        assert one.ask("POST", one.action, body, "admin") == 409, body
+        assert one.request_status("POST", one.action, body, "admin") == 409, body
     assert one.status == "in-use"
     one.site.call("DELETE", f"/servers/{one.server}/os-volume_attachments/{one.volume}")
-    one.site.settle()
+    one.site.run_until_idle()
     assert one.status == "available"
 
 
@@ -71,13 +71,13 @@ def test_force_does_not_delete_the_volume_of_a_server(one: Attaching, who: str) 
     def statuses() -> set[int]:
         path = f"/volumes/{one.volume}?force=true"
         return {
-            one.ask("DELETE", path, who=who),
-            one.ask("DELETE", f"{path}&cascade=true", who=who),
-            one.ask("POST", one.action, {"os-force_delete": {}}, who),
+            one.request_status("DELETE", path, who=who),
+            one.request_status("DELETE", f"{path}&cascade=true", who=who),
+            one.request_status("POST", one.action, {"os-force_delete": {}}, who),
         }
 
     assert statuses() == {409}
-    one.site.settle()
+    one.site.run_until_idle()
     assert statuses() == {400}
     assert one.status == "in-use"
 
@@ -91,7 +91,7 @@ def test_client_cannot_change_pending_server_attachment(one: Attaching) -> None:
         ("PUT", one.path, {"attachment": {"connector": CONNECTOR}}),
         ("POST", f"{one.path}/action", {"os-complete": None}),
     ):
-        assert one.ask(*request) == 409, request
+        assert one.request_status(*request) == 409, request
     assert one.site.volumes.rows(attachments.TABLE) == before
 
 
@@ -100,4 +100,4 @@ def test_server_attachment_is_protected_without_instance_id(one: Attaching) -> N
     one.site.volumes.do(
         lambda db: rows.update(db, attachments.TABLE, one.id, {"instance_id": None})
     )
-    assert one.ask("DELETE", one.path) == 409
+    assert one.request_status("DELETE", one.path) == 409

@@ -39,7 +39,7 @@ def test_deleting_port_removes_server_interface(site: ComputeHarness) -> None:
     (address,) = addresses(first)
     (port_id,) = site.networks.ports
     assert site.call("DELETE", f"/ports/{port_id}", prefix=NETWORKING).status == 204
-    site.settle()
+    site.run_until_idle()
     assert addresses(site.show(first["id"])) == []
     second = site.boot(networks=[{"port": site.networks.add(address=address).id}])
     assert addresses(second) == [address]
@@ -56,7 +56,7 @@ def test_port_belongs_to_only_one_server(site: ComputeHarness) -> None:
     server = {"name": "two", "flavorRef": "1", "imageRef": site.show(first)["image"]["id"]}
     refused = site.call("POST", "/servers", {"server": {**server, "networks": networks}})
     assert refused.status == 409, refused
-    site.settle()
+    site.run_until_idle()
     assert site.status(first) == "ACTIVE"
     assert site.networks.ports[port.id].device_id == first
 
@@ -83,7 +83,7 @@ def test_address_is_not_reused_while_guest_may_still_run(
     assert site.call("DELETE", f"/servers/{first['id']}").status == 204
 
     with site.hurry(first["id"]):
-        site.settle()
+        site.run_until_idle()
     assert site.status(first["id"]) == "gone"
     ((_, address),) = networks.add().addresses
     assert [address] != addresses(first)
@@ -107,7 +107,7 @@ def test_user_port_address_stays_reserved_while_guest_may_run(
     site.apis[host].down = cut_off
     assert site.call("DELETE", f"/servers/{first['id']}").status == 204
     with site.hurry(first["id"]) if cut_off else nullcontext():
-        site.settle()
+        site.run_until_idle()
     assert site.status(first["id"]) == "gone"
     assert site.call("DELETE", f"/ports/{port.id}", prefix=NETWORKING).status == 204
     assert (networks.add().addresses != port.addresses) == cut_off

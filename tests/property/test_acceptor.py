@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from core.ballot import ZERO, clock_of, make_ballot, stage_of
+from core.ballot import ZERO, clock_of, pack_ballot, stage_of
 from core.limits import CEILING_AHEAD_US
 from objectd import acceptor as acceptors
 from objectd.acceptor import Acceptor
@@ -14,7 +14,7 @@ from objectd.acceptor import Acceptor
 KEYS = (b"a", b"b", b"c")
 keys = st.sampled_from(KEYS)
 ballots = st.builds(
-    make_ballot, st.integers(0, 2), st.integers(1, 12).map(lambda n: n * 10**6), st.integers(1, 3)
+    pack_ballot, st.integers(0, 2), st.integers(1, 12).map(lambda n: n * 10**6), st.integers(1, 3)
 )
 
 
@@ -38,7 +38,7 @@ class AcceptorRules(RuleBasedStateMachine):
     def prepare(self, key: bytes, ballot: bytes) -> None:
         if key in self.writing or stage_of(ballot) < self.stage:
             return
-        blocking = self.acceptor.refusal(key, ballot, self.held[key])
+        blocking = self.acceptor.prepare_blocker(key, ballot, self.held[key])
         if blocking is not None:
             assert blocking >= ballot, "a refusal names what stands in the way"
             return
@@ -60,7 +60,7 @@ class AcceptorRules(RuleBasedStateMachine):
         if self.writing or stage_of(ballot) < self.stage:
             return
         highest_held = max(self.held.values())
-        blocking = self.acceptor.series_refusal(
+        blocking = self.acceptor.series_blocker(
             b"", ballot, b"" if highest_held == ZERO else highest_held
         )
         if blocking is not None:
@@ -79,7 +79,7 @@ class AcceptorRules(RuleBasedStateMachine):
     def accept(self, key: bytes, ballot: bytes) -> None:
         if key in self.writing or ballot == self.held[key] or stage_of(ballot) < self.stage:
             return
-        blocking = self.acceptor.accept_refusal(key, ballot, self.held[key])
+        blocking = self.acceptor.accept_blocker(key, ballot, self.held[key])
         if blocking is not None:
             assert blocking > ballot or clock_of(ballot) <= self.acceptor.floor_us
             return
@@ -111,13 +111,13 @@ class AcceptorRules(RuleBasedStateMachine):
         """Check that a ballot above the reported blockers is eventually granted."""
         if key in self.writing:
             return
-        ballot = make_ballot(2, 1, 9)
+        ballot = pack_ballot(2, 1, 9)
         assert self.stage <= 2
         for _ in range(4):
-            blocking = self.acceptor.refusal(key, ballot, self.held[key])
+            blocking = self.acceptor.prepare_blocker(key, ballot, self.held[key])
             if blocking is None:
                 return
-            ballot = make_ballot(max(2, stage_of(blocking)), clock_of(blocking) + 1, 9)
+            ballot = pack_ballot(max(2, stage_of(blocking)), clock_of(blocking) + 1, 9)
         raise AssertionError("refused again and again")
 
     @invariant()
@@ -137,14 +137,14 @@ def test_many_promises_are_kept_in_bounded_memory() -> None:
     acceptor = Acceptor(0)
     acceptor.ceiling_synced(10**9)
     for number in range(count):
-        key, ballot = b"%d" % number, make_ballot(0, number + 1, 1)
-        assert acceptor.refusal(key, ballot, ZERO) is None
+        key, ballot = b"%d" % number, pack_ballot(0, number + 1, 1)
+        assert acceptor.prepare_blocker(key, ballot, ZERO) is None
         acceptor.promise(key, ballot)
     assert len(acceptor._promised) <= acceptors.PROMISES_MAX
     for number in range(0, count, 997):
-        lower = make_ballot(0, number + 1, 0)
-        assert acceptor.refusal(b"%d" % number, lower, ZERO) is not None
-        assert acceptor.accept_refusal(b"%d" % number, lower, ZERO) is not None
+        lower = pack_ballot(0, number + 1, 0)
+        assert acceptor.prepare_blocker(b"%d" % number, lower, ZERO) is not None
+        assert acceptor.accept_blocker(b"%d" % number, lower, ZERO) is not None
 
 
 def test_ceiling_is_requested_ahead_of_need() -> None:
@@ -155,7 +155,7 @@ def test_ceiling_is_requested_ahead_of_need() -> None:
     acceptor.ceiling_synced(clock + CEILING_AHEAD_US)
     for _ in range(100):
         clock += CEILING_AHEAD_US // 5
-        assert acceptor.needs_ceiling(make_ballot(0, clock, 1)) is None
+        assert acceptor.needs_ceiling(pack_ballot(0, clock, 1)) is None
         ahead = acceptor.wants_ceiling(clock)
         if ahead is not None:
             acceptor.ceiling_synced(ahead)

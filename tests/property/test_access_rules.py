@@ -21,7 +21,7 @@ def test_rule_matches_same_paths_as_regular_expression(pieces: list[str], path: 
         for number, part in enumerate(WILD.split(rule))
     )
     expected = re.fullmatch(expression, f"/{path}") is not None
-    assert pattern_of(rule).fits(f"/{path}") == expected
+    assert pattern_of(rule).matches(f"/{path}") == expected
 
 
 def test_rule_matches_service_type_aliases() -> None:

@@ -121,12 +121,12 @@ def test_any_json_matches_schema_or_returns_400(value):
     try:
         THING(value, "thing")
     except Fault as fault:
-        assert_refusal(fault)
+        assert_bad_request(fault)
     else:
         assert isinstance(value, dict)
 
 
-def assert_refusal(fault: Fault) -> None:
+def assert_bad_request(fault: Fault) -> None:
     assert fault.status == 400
     assert len(fault.message) < 2000
 
@@ -136,7 +136,7 @@ def test_any_body_decodes_to_object_or_returns_400(raw):
     try:
         body = decode_body(Request("POST", "/", "", {}), raw)
     except Fault as fault:
-        assert_refusal(fault)
+        assert_bad_request(fault)
     else:
         assert isinstance(body, dict)
 
@@ -146,6 +146,6 @@ def test_any_login_scope_parses_or_returns_400(value):
     try:
         scope = scope_of(value)
     except Fault as fault:
-        assert_refusal(fault)
+        assert_bad_request(fault)
     else:
         assert scope.kind in {"", "project", "domain", "system", "trust", "unscoped"}

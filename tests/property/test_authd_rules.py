@@ -82,9 +82,12 @@ def test_negated_tag_filters_are_complements(held: list[str], wanted: list[str])
     """`not-tags` is the complement of `tags`, and matching all implies matching any."""
     assume(wanted)
     text = ",".join(wanted)
-    matches_all, matches_any = tags.fits(held, {"tags": text}), tags.fits(held, {"tags-any": text})
-    assert tags.fits(held, {"not-tags": text}) != matches_all
-    assert tags.fits(held, {"not-tags-any": text}) != matches_any
+    matches_all, matches_any = (
+        tags.matches_filters(held, {"tags": text}),
+        tags.matches_filters(held, {"tags-any": text}),
+    )
+    assert tags.matches_filters(held, {"not-tags": text}) != matches_all
+    assert tags.matches_filters(held, {"not-tags-any": text}) != matches_any
     assert matches_any or not matches_all
 
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.ballot import ZERO, clock_of, make_ballot
+from core.ballot import ZERO, clock_of, pack_ballot
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
 from store.envelope import EMPTY, NIL, Envelope, descend, knows, seal, unseal
 
@@ -27,7 +27,7 @@ def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
     envelopes = [EMPTY]
     for advance, proposer in moves:
         clock += advance
-        ids.append(make_ballot(0, clock, proposer))
+        ids.append(pack_ballot(0, clock, proposer))
         envelopes.append(descend(envelopes[-1], ids[-1], RECORD))
     return ids, envelopes[1:]
 
@@ -49,7 +49,7 @@ def test_unapplied_request_is_denied_or_unknown(
     """For an ID that was never accepted, the result is certain above the lineage floor."""
     ids, envelopes = history(moves)
     chosen = ids[at % len(ids)]
-    never = make_ballot(0, clock_of(chosen), 100 + proposer)
+    never = pack_ballot(0, clock_of(chosen), 100 + proposer)
     result = knows(envelopes[-1], never)
     assert result is not True
     assert (result is None) == (never <= envelopes[-1].floor)
@@ -76,7 +76,7 @@ def test_lineage_is_bounded_and_recent(moves: list[tuple[int, int]]) -> None:
 @given(st.integers(1, 8), st.integers(1, 40))
 def test_lineage_evicts_smallest_ids_first(keep: int, count: int) -> None:
     """The lineage floor is the largest evicted ID."""
-    ids = [make_ballot(0, 10**15 + n, 0) for n in range(count)]
+    ids = [pack_ballot(0, 10**15 + n, 0) for n in range(count)]
     envelope = EMPTY
     for request in ids:
         envelope = descend(envelope, request, RECORD, lineage_max=keep)
@@ -86,7 +86,7 @@ def test_lineage_evicts_smallest_ids_first(keep: int, count: int) -> None:
 
 def test_repeated_request_leaves_envelope_unchanged() -> None:
     """A retried request appears only once in the lineage."""
-    request = make_ballot(0, 10**15, 1)
+    request = pack_ballot(0, 10**15, 1)
     once = descend(EMPTY, request, RECORD)
     assert descend(once, request, RECORD) == once
 

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from core.api.fault import Fault
 from core.api.query import Query
 from core.errors import Refused
-from core.http.ssrf import check, check_literal, embedded, place
+from core.http.ssrf import check, check_literal, embedded, parse_url
 from imaged import listing
 from imaged.attributes import split
 from imaged.content import data_runs
-from imaged.formats.detect import detect, refusal
+from imaged.formats.detect import detect, rejection_reason
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import LOOK_COUNT_MAX
 from imaged.metadefs.schemas import CHECK_NAMESPACE
@@ -83,13 +83,13 @@ def test_mangled_image_yields_bounded_finding(
         size = finding.virtual_size
         assert size is None or 0 <= size <= max(VIRTUAL_BYTES_MAX, len(version))
         for declared in ("raw", "qcow2", "vmdk", None):
-            refusal(declared, "bare", finding)
+            rejection_reason(declared, "bare", finding)
 
 
 @given(st.binary(max_size=2000))
 def test_data_accepted_as_raw_has_no_format_magic(data: bytes) -> None:
     """Otherwise a tool could interpret a raw image as another format."""
-    if refusal("raw", "bare", bounded(data)) is None:
+    if rejection_reason("raw", "bare", bounded(data)) is None:
         assert not data.startswith(
             (b"QFI\xfb", b"KDMV", b"COWD", b"vhdxfile", b"conectix", b"QED\0")
         )
@@ -175,7 +175,7 @@ def test_any_new_image_body_parses_or_is_rejected(body: dict[str, object]) -> No
 @given(st.text(max_size=200))
 def test_any_image_query_parses_or_returns_400(raw: str) -> None:
     for query in (raw, f"sort={raw}", f"created_at={raw}", f"name=in:{raw}", f"limit={raw}"):
-        parsed_query = outcome(lambda query=query: listing.wanted(Query(query)), 400)
+        parsed_query = outcome(lambda query=query: listing.parse_list_query(Query(query)), 400)
         assert parsed_query is None or 0 <= parsed_query.limit <= listing.LIMIT_MAX
 
 
@@ -188,7 +188,7 @@ def test_any_namespace_validates_or_returns_400(body: object) -> None:
 def test_any_url_parses_safely_or_is_rejected(text: str, begin: str) -> None:
     """An accepted URL cannot inject extra lines into an HTTP request."""
     try:
-        where = place(begin + text)
+        where = parse_url(begin + text)
         check_literal(where, (), ())
     except Refused:
         return

@@ -289,12 +289,15 @@ def test_pages_concatenate_to_sorted_list(
     if back:
         fields.append(("page_reverse", "True"))
     full_page = listing.page(
-        views, listing.asked(fields[1:][: 2 if key else 0], views[0] if views else ["name", "size"])
+        views,
+        listing.parse_list_query(
+            fields[1:][: 2 if key else 0], views[0] if views else ["name", "size"]
+        ),
     )
     collected: list[Any] = []
     marker: list[tuple[str, str]] = []
     for _ in range(len(views) + 1):
-        query = listing.asked([*fields, *marker], ["id", "name", "size"])
+        query = listing.parse_list_query([*fields, *marker], ["id", "name", "size"])
         part = listing.page(views, query).views
         if not part:
             break
@@ -307,7 +310,7 @@ def test_pages_concatenate_to_sorted_list(
 def test_any_list_query_is_accepted_or_rejected(fields: list[tuple[str, str]]) -> None:
     """The only errors are 400 and 404."""
     view = {"id": "a", "name": "b", "tags": ["c"], "fixed_ips": []}
-    accepted, result = tried(lambda: listing.page([view], listing.asked(fields, view)))
+    accepted, result = tried(lambda: listing.page([view], listing.parse_list_query(fields, view)))
     assert accepted or result in {400, 404}
 
 

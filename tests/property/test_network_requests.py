@@ -111,14 +111,14 @@ def cloud() -> Iterator[tuple[NetworkHarness, dict[str, str]]]:
         site.close()
 
 
-def named(value: Any, names: dict[str, str]) -> Any:
+def substitute_ids(value: Any, names: dict[str, str]) -> Any:
     """Replace placeholder names in a value with resource IDs."""
     if isinstance(value, str):
         return names.get(value, value)
     if isinstance(value, list):
-        return [named(item, names) for item in value]
+        return [substitute_ids(item, names) for item in value]
     if isinstance(value, dict):
-        return {key: named(item, names) for key, item in value.items()}
+        return {key: substitute_ids(item, names) for key, item in value.items()}
     return value
 
 
@@ -142,7 +142,7 @@ def test_no_request_causes_internal_error(
     for name, value in required.items():
         if name in attributes:
             values.setdefault(name, value)
-    body = {kind: named(values, names)}
+    body = {kind: substitute_ids(values, names)}
     method = data.draw(st.sampled_from(["POST", "PUT", "GET", "PUT-action"]))
     path = f"/{KINDS[kind]}"
     target = data.draw(st.sampled_from([*names.values(), "x"]))

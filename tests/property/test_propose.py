@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.ballot import ZERO, make_ballot
+from core.ballot import ZERO, pack_ballot
 from core.rpc.frame import Frame
 from objectd import wire
 from store import propose
@@ -13,11 +13,11 @@ from store.majority import plain
 from store.propose import Blocked, Fenced, QuorumValue
 
 COUNTS = (1, 2, 3, 4, 5)
-BALLOTS = [ZERO, *(make_ballot(0, n, 1) for n in range(1, 4))]
+BALLOTS = [ZERO, *(pack_ballot(0, n, 1) for n in range(1, 4))]
 SUMMARY, META, INLINE = b"sum", b"meta meta", b"inline"
 
 
-def held_frame(ballot: bytes, want: int, *, spoiled: bool) -> Frame:
+def state_frame(ballot: bytes, want: int, *, spoiled: bool) -> Frame:
     if ballot == ZERO:
         return Frame(0, 0, wire.OK, 0, 0, wire.encode(wire.ReplicaState()), b"")
     full_body = SUMMARY + META + INLINE + ballot[-8:]
@@ -31,8 +31,8 @@ def held_frame(ballot: bytes, want: int, *, spoiled: bool) -> Frame:
     return Frame(0, 0, wire.OK, 0, 0, wire.encode(head), body)
 
 
-def refusal_frame(status: int, ballot: bytes) -> Frame:
-    head = wire.encode(wire.Refusal(ballot)) if status in {wire.REFUSED, wire.STALE} else b""
+def rejection_frame(status: int, ballot: bytes) -> Frame:
+    head = wire.encode(wire.Rejection(ballot)) if status in {wire.REFUSED, wire.STALE} else b""
     return Frame(0, 0, status, 0, 0, head, b"")
 
 
@@ -47,15 +47,15 @@ def rounds(draw: st.DrawFn) -> tuple[int, dict[int, Frame], dict[int, int], dict
         if kind == "yes":
             ballot = draw(st.sampled_from(BALLOTS))
             spoiled = draw(st.integers(0, 5)) == 0
-            replies[position] = held_frame(ballot, wants[position], spoiled=spoiled)
+            replies[position] = state_frame(ballot, wants[position], spoiled=spoiled)
             yes[position] = ballot
         elif kind == "no":
-            replies[position] = refusal_frame(wire.REFUSED, draw(st.sampled_from(BALLOTS)))
+            replies[position] = rejection_frame(wire.REFUSED, draw(st.sampled_from(BALLOTS)))
         elif kind == "full":
-            replies[position] = refusal_frame(wire.FULL, ZERO)
+            replies[position] = rejection_frame(wire.FULL, ZERO)
         elif kind == "broken":
             status = draw(st.sampled_from((wire.FAILED, wire.CORRUPT, wire.BAD, 255)))
-            replies[position] = refusal_frame(status, ZERO)
+            replies[position] = rejection_frame(status, ZERO)
     return count, replies, wants, yes
 
 
@@ -66,7 +66,7 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
     It is confirmed only if a majority holds its ballot.
     """
     count, replies, wants, yes = round_
-    judged = propose.judge_held(replies, plain(count), wants)
+    judged = propose.evaluate_replies(replies, plain(count), wants)
     if len(yes) * 2 <= count:
         assert isinstance(judged, Blocked)
         return
@@ -83,7 +83,7 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
 def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
     """Bytes come only from a replica with the chosen ballot, and full bodies are verified."""
     count, replies, wants, _ = round_
-    judged = propose.judge_held(replies, plain(count), wants)
+    judged = propose.evaluate_replies(replies, plain(count), wants)
     if not isinstance(judged, QuorumValue) or not judged.complete or judged.held.ballot == ZERO:
         return
     body = bytes(judged.body)
@@ -110,5 +110,5 @@ def test_rejection_is_never_counted_as_grant(round_) -> None:
 def test_one_fence_overrides_all_grants(round_, stage: int, position: int) -> None:
     """A replica at a later stage stops the round, regardless of the other replies."""
     count, replies, wants, _ = round_
-    replies[position % count] = refusal_frame(wire.STALE, make_ballot(stage, 0, 0))
-    assert propose.judge_held(replies, plain(count), wants) == Fenced(stage)
+    replies[position % count] = rejection_frame(wire.STALE, pack_ballot(stage, 0, 0))
+    assert propose.evaluate_replies(replies, plain(count), wants) == Fenced(stage)

@@ -60,7 +60,7 @@ def test_purging_old_events_does_not_affect_newer_tokens(events, identity, befor
     for event in events:
         purged.add(event)
         all_of_them.add(event)
-    purged.forget_before(before)
+    purged.purge_before(before)
     if identity.issued_us >= before:
         assert purged.revoked(identity) == all_of_them.revoked(identity)
 

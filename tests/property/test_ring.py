@@ -74,7 +74,7 @@ def assert_settled(draft: Draft, epoch: Epoch) -> None:
     weights = [device.weight for device in epoch.devices]
     for width in draft.widths:
         assert all(len(set(row)) == width for row in rings.rows(epoch, width))
-        counts = rings.held(epoch, width)
+        counts = rings.partition_counts(epoch, width)
         shares = device_shares(
             grow(epoch.devices), weights, width, overload=draft.settings.overload
         )
@@ -98,7 +98,7 @@ def test_zero_overload_distributes_by_weight_only(draft: Draft) -> None:
     epoch = build(draft, None).epoch
     for width in draft.widths:
         shares = rings.shares_by_weight([device.weight for device in epoch.devices], width)
-        counts = rings.held(epoch, width)
+        counts = rings.partition_counts(epoch, width)
         for device, share in zip(epoch.devices, shares, strict=True):
             assert abs(counts[device.id] - share * epoch.part_count) < 1
         assert all(len(set(row)) == width for row in rings.rows(epoch, width))
@@ -160,7 +160,7 @@ def test_removal_moves_mainly_the_removed_devices_partitions(
     goal = draft.without_device(gone.id)
     changes = build_all(goal, epoch)
     moves = [move for change in changes for move in change.moves]
-    lost = sum(rings.held(epoch, width)[gone.id] for width in goal.widths)
+    lost = sum(rings.partition_counts(epoch, width)[gone.id] for width in goal.widths)
     assert sum(move.source == gone.id for move in moves) == lost
     others = len(moves) - lost
     # A few extra moves occur when no device can take the remaining partitions directly.
@@ -184,7 +184,9 @@ def test_small_changes_move_close_to_the_minimum(data: st.DataObject, width: int
     changes = build_all(goal, epoch)
     last = changes[-1].epoch
     moved = sum(len(change.moves) for change in changes)
-    least = rings.fewest_moves(rings.rows(epoch, width), last.devices, rings.held(last, width))
+    least = rings.fewest_moves(
+        rings.rows(epoch, width), last.devices, rings.partition_counts(last, width)
+    )
     assert least <= moved <= least + 3
 
 

@@ -379,7 +379,7 @@ def test_conditions_never_crash(fields, etag):
 @settings(max_examples=300, deadline=None)
 def test_any_checksum_header_parses_or_is_rejected(headers):
     """An accepted value is a valid digest for its algorithm."""
-    requested = refuses_or_returns(checksum.wanted, headers)
+    requested = refuses_or_returns(checksum.requested_checksum, headers)
     if requested is not None and requested.value is not None:
         assert checksum.check_value(requested.algorithm, requested.value)
 

@@ -12,7 +12,7 @@ from core.ballot import (
     HybridClock,
     clock_of,
     config_of,
-    make_ballot,
+    pack_ballot,
     stage_of,
 )
 
@@ -21,8 +21,8 @@ u56 = st.integers(0, CLOCK_MAX_US)
 parts = st.tuples(u24, u24, u56, u24)
 
 
-def make(config: int, stage: int, clock_us: int, proposer: int) -> bytes:
-    return make_ballot(stage, clock_us, proposer, config)
+def ballot_from_parts(config: int, stage: int, clock_us: int, proposer: int) -> bytes:
+    return pack_ballot(stage, clock_us, proposer, config)
 
 
 @given(parts, parts)
@@ -30,8 +30,8 @@ def test_ballots_sort_like_their_parts(
     one: tuple[int, int, int, int], two: tuple[int, int, int, int]
 ) -> None:
     """Byte order equals the order of (config, stage, clock, proposer)."""
-    assert (make(*one) < make(*two)) == (one < two)
-    ballot = make(*one)
+    assert (ballot_from_parts(*one) < ballot_from_parts(*two)) == (one < two)
+    ballot = ballot_from_parts(*one)
     assert len(ballot) == BALLOT_BYTES
     assert ballot >= ZERO
     assert (config_of(ballot), stage_of(ballot), clock_of(ballot)) == one[:3]
@@ -53,5 +53,5 @@ def test_clock_is_monotonic_for_any_wall_time(steps: list[tuple[bool, int]]) -> 
             assert ticked > highest
             assert ticked >= value
             highest = ticked
-            assert clock.ballot(3) > make_ballot(3, ticked, 5)
+            assert clock.ballot(3) > pack_ballot(3, ticked, 5)
             highest = clock.last_us

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay
-from volume.block_address import HOLE, NEVER, holds_data, place_of
+from volume.block_address import HOLE, NEVER, address_of, holds_data
 from volume.branch import BranchTable, Row
 from volume.contract import BLOCK_BYTES
 from volume.entry import DATA, MOVE, Entry, Written
@@ -32,7 +32,7 @@ def runs(draw: Any) -> tuple[int, int, int]:
     length = draw(st.integers(1, max(1, (BLOCKS - block) // unit))) * unit
     number = draw(st.integers(1, 9) | st.integers(FAR, FAR + 9))
     offset = draw(st.sampled_from([HOLE]) | st.integers(0, 500))
-    return block, min(length, BLOCKS - block), place_of(number, offset)
+    return block, min(length, BLOCKS - block), address_of(number, offset)
 
 
 def expected(work: list[tuple[int, int, int]]) -> list[int]:
@@ -89,7 +89,7 @@ def test_adjacent_runs_are_merged() -> None:
     """Runs merge across leaves, and a span without leaves is a single run."""
     extents = ExtentMap(LEAF)
     for block in range(0, 64, 4):
-        extents.assign(block, 4, place_of(3, block))
+        extents.assign(block, 4, address_of(3, block))
     assert [(run.block, run.length) for run in extents.runs(0, 1 << 32)] == [
         (0, 64),
         (64, (1 << 32) - 64),
@@ -98,13 +98,13 @@ def test_adjacent_runs_are_merged() -> None:
 
 def test_regular_leaf_stores_one_number_per_extent() -> None:
     """A 64 KiB extent takes four bytes, also after it is split and merged again."""
-    leaf = Leaf.suited(1024, 0, 16, place_of(5, 0))
+    leaf = Leaf.suited(1024, 0, 16, address_of(5, 0))
     for number in range(64):
-        leaf.assign(number * 16, 16, place_of(5 + number, 16 * (number % 60)))
+        leaf.assign(number * 16, 16, address_of(5 + number, 16 * (number % 60)))
     assert (leaf.granule, leaf.memory_bytes) == (16, 64 * 4)
-    leaf.assign(3, 1, place_of(99, 7))
+    leaf.assign(3, 1, address_of(99, 7))
     assert leaf.granule == 1
-    leaf.assign(0, 16, place_of(5, 0))
+    leaf.assign(0, 16, address_of(5, 0))
     leaf.coarsen()
     assert (leaf.granule, leaf.memory_bytes) == (16, 64 * 4)
 
@@ -134,7 +134,7 @@ def test_batches_over_a_map_read_like_a_bytearray(work: list[tuple[str, int, int
             else bytes(length * BLOCK_BYTES)
         )
         model[block * BLOCK_BYTES : (block + length) * BLOCK_BYTES] = data
-        room = batches[-1].room if kind == "write" else batches[-1].room_for_zeros
+        room = batches[-1].can_write if kind == "write" else batches[-1].can_zero
         if not room(block, length):
             batches.append(Batch(40))
         if kind == "write":
@@ -258,9 +258,9 @@ def test_a_branch_table_finds_the_row_of_an_entry(gaps: list[int], sequence: int
 
 
 def test_block_address_encodes_object_offset_and_hole() -> None:
-    assert np.uint64(place_of(5, 3)) == 5 * 1024 + 3
-    assert holds_data(place_of(5, 3))
-    assert not holds_data(place_of(5, HOLE))
+    assert np.uint64(address_of(5, 3)) == 5 * 1024 + 3
+    assert holds_data(address_of(5, 3))
+    assert not holds_data(address_of(5, HOLE))
     assert not holds_data(NEVER)
 
 

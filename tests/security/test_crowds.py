@@ -99,7 +99,7 @@ def run(work: Callable[[], Awaitable[None]]) -> None:
         runner.run(asyncio.wait_for(work(), 20))
 
 
-async def ask(
+async def connect_and_send(
     port: int, message: bytes, source: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect from the given source address and send a message."""
@@ -128,9 +128,11 @@ def test_slow_request_bodies_do_not_lock_out_clients(source: str) -> None:
 
     async def work() -> None:
         async with serving(reads) as (server, port):
-            slow_clients = [await ask(port, TRICKLE, "127.0.0.2") for _ in range(2 * MOST)]
+            slow_clients = [
+                await connect_and_send(port, TRICKLE, "127.0.0.2") for _ in range(2 * MOST)
+            ]
             await until(lambda: len(server.connections) <= MOST)
-            reader, writer = await ask(port, VISIT, source)
+            reader, writer = await connect_and_send(port, VISIT, source)
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             for _, stream in [*slow_clients, (reader, writer)]:
                 stream.close()
@@ -150,15 +152,17 @@ def test_active_requests_do_not_lock_out_other_addresses() -> None:
             return Response(200)
 
         async with serving(handler) as (server, port):
-            busy_clients = [await ask(port, VISIT, "127.0.0.2") for _ in range(MOST // 2)]
+            busy_clients = [
+                await connect_and_send(port, VISIT, "127.0.0.2") for _ in range(MOST // 2)
+            ]
             await until(
                 lambda: (
                     sum(connection.busy for connection in server.connections) == len(busy_clients)
                 )
             )
-            late, late_writer = await ask(port, VISIT, "127.0.0.2")
+            late, late_writer = await connect_and_send(port, VISIT, "127.0.0.2")
             assert (await late.readline()).startswith(b"HTTP/1.1 503")
-            reader, writer = await ask(port, VISIT, "127.0.0.3")
+            reader, writer = await connect_and_send(port, VISIT, "127.0.0.3")
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             gate.set()
             for stream, _ in busy_clients:
@@ -184,7 +188,7 @@ def test_request_body_must_arrive_at_minimum_rate() -> None:
 
         async with serving(handler) as (server, port):
             loop = asyncio.get_running_loop()
-            reader, writer = await ask(port, TRICKLE, "127.0.0.2")
+            reader, writer = await connect_and_send(port, TRICKLE, "127.0.0.2")
             await until(lambda: any(candidate.busy for candidate in server.connections))
             (connection,) = server.connections
             await until(lambda: connection.due() < math.inf)  # The handler now waits for the body.
@@ -212,7 +216,7 @@ def test_client_that_never_reads_is_disconnected() -> None:
 
         async with serving(handler) as (server, port):
             for more in (b"", b"Connection: close\r\n"):
-                _, writer = await ask(port, VISIT[:-2] + more + b"\r\n", "127.0.0.2")
+                _, writer = await connect_and_send(port, VISIT[:-2] + more + b"\r\n", "127.0.0.2")
                 await until(
                     lambda: any(
                         candidate.due() < math.inf and candidate.busy
@@ -235,7 +239,9 @@ def test_reader_may_pause_for_hours() -> None:
             return Response(200, [], b"x" * 32 * limits.MIB)
 
         async with serving(handler) as (server, port):
-            reader, writer = await ask(port, VISIT[:-2] + b"Connection: close\r\n\r\n", "127.0.0.2")
+            reader, writer = await connect_and_send(
+                port, VISIT[:-2] + b"Connection: close\r\n\r\n", "127.0.0.2"
+            )
             await until(
                 lambda: any(
                     candidate.due() < math.inf and candidate.busy
@@ -252,7 +258,7 @@ def test_reader_may_pause_for_hours() -> None:
 
 async def vanish(port: int, method: str) -> None:
     """Send a request and reset the connection, like a killed client."""
-    _, writer = await ask(
+    _, writer = await connect_and_send(
         port,
         f"{method} / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n{{}}".encode(),
         "127.0.0.2",
@@ -315,7 +321,7 @@ def test_mutating_request_finishes_after_client_disconnects(
 
 async def pipeline_and_vanish(port: int, count: int) -> None:
     """Send pipelined requests and reset the connection while they are being served."""
-    _, writer = await ask(port, VISIT * count, "127.0.0.2")
+    _, writer = await connect_and_send(port, VISIT * count, "127.0.0.2")
     link = writer.get_extra_info("socket")
     link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     await asyncio.sleep(0)
@@ -345,9 +351,11 @@ def test_stalled_nbd_handshakes_do_not_lock_out_hosts(tmp_path: Path) -> None:
     async def work() -> None:
         server = NbdServer(tmp_path)
         port = await server.listen("127.0.0.1", 0, tls_of(None))
-        connections = [await ask(port, b"", "127.0.0.2") for _ in range(2 * WAITING_MAX)]
+        connections = [
+            await connect_and_send(port, b"", "127.0.0.2") for _ in range(2 * WAITING_MAX)
+        ]
         for source in ("127.0.0.3", "127.0.0.2"):
-            reader, writer = await ask(port, b"", source)
+            reader, writer = await connect_and_send(port, b"", source)
             assert await reader.readexactly(8) == b"NBDMAGIC"
             connections.append((reader, writer))
         assert len(server.waiting) <= WAITING_MAX
@@ -377,7 +385,7 @@ def test_connection_reset_at_any_point_frees_its_slot(method: str) -> None:
                 link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 link.close()
             await until(lambda: not len(server.connections))
-            reader, writer = await ask(port, VISIT, "127.0.0.1")
+            reader, writer = await connect_and_send(port, VISIT, "127.0.0.1")
             assert (await reader.readline()).startswith(b"HTTP/1.1 200")
             writer.close()
 

@@ -21,7 +21,13 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
 def everything(site: ComputeHarness) -> Any:
     """Return the state of the network, volume and image services."""
     networks, volumes = site.networks, site.volumes
-    return networks.ports, volumes.held, volumes.attachments, volumes.snapshots, site.images.held
+    return (
+        networks.ports,
+        volumes.all_volumes,
+        volumes.attachments,
+        volumes.snapshots,
+        site.images.all_images,
+    )
 
 
 @pytest.mark.parametrize(

@@ -79,10 +79,10 @@ def test_image_with_volume_id_does_not_affect_the_volume(site: ImageHarness, how
         body = {"url": "ringstack://other/snap"}
         path = f"/v2/images/{VICTIM}/locations"
         assert site.call("POST", path, body, who="service").status == 202
-    site.settle()
+    site.run_until_idle()
     assert read(site, VICTIM) == DATA
     assert site.call("DELETE", f"/v2/images/{VICTIM}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert read(site, VICTIM) == DATA
 
 
@@ -96,7 +96,7 @@ def test_staged_image_with_volume_id_does_not_read_the_volume(
     write(site, VICTIM)
     body = {"method": {"name": "glance-direct"}}
     assert site.call("POST", f"/v2/images/{VICTIM}/import", body).status == 202
-    site.settle()
+    site.run_until_idle()
     assert site.call("GET", f"/v2/images/{VICTIM}/file").raw == bytes(MIB)
 
 
@@ -108,7 +108,7 @@ def test_id_of_deleted_image_is_never_reused(site: ImageHarness) -> None:
         for spelled in (image, image.upper()):
             response = site.call("POST", "/v2/images", {"id": spelled}, who="member@other")
             assert response.status == 409, response
-        site.settle()
+        site.run_until_idle()
         site.env.advance(365 * 86400)
 
 
@@ -133,10 +133,10 @@ def test_each_upload_attempt_uses_a_new_volume(site: ImageHarness) -> None:
     assert site.upload(image, b"QFI\xfb" + bytes(MIB)).status == 415
     assert site.volume_of(image) == ""
 
-    site.dawdle(image, b"half")
+    site.start_stalled_upload(image, b"half")
     dead = site.volume_of(image)
     site.start()
-    site.settle()
+    site.run_until_idle()
     assert site.upload(image, DATA).status == 204
     assert site.volume_of(image) not in {"", dead}
     assert set(site.volumes._volumes) == {site.volume_of(image)}  # type: ignore[attr-defined]

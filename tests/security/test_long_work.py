@@ -129,7 +129,7 @@ def test_worst_case_name_pattern_is_fast() -> None:
     """500 worst-case matches now take less time than two used to take."""
     pattern = Pattern(WORST)
     began = time.process_time()
-    assert not any(pattern.found_in(LONG) for _ in range(500))
+    assert not any(pattern.search(LONG) for _ in range(500))
     assert time.process_time() - began < 1.0
     with pytest.raises(Fault, match="classes"):
         Pattern("".join(f"[{chr(97 + n)}-z]" for n in range(20)))

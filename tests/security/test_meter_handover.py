@@ -28,7 +28,7 @@ def site(tmp_path: Path) -> Iterator[MeterSite]:
 def volumes(site: MeterSite, caller: str, path: str, body: Any, method: str = "POST") -> Any:
     reply = site.call(method, path, body, who=caller, prefix=f"/volume/v3/{PROJECTS[caller]}")
     assert reply.status < 300, reply
-    site.settle()
+    site.run_until_idle()
     return reply.body
 
 
@@ -37,7 +37,7 @@ def look(site: MeterSite) -> None:
     site.run(Pollsters(site.meterd).look())
 
 
-def seen(site: MeterSite, caller: str) -> dict[str, set[Any]]:
+def visible_data(site: MeterSite, caller: str) -> dict[str, set[Any]]:
     """Return the volume sizes and names that a caller sees through each API."""
     query = "/api/v1/query?query=ceilometer_volume_size[1d]"
     series = site.call("GET", query, prefix="/prometheus", who=caller).body["data"]["result"]
@@ -75,8 +75,14 @@ def test_transferred_volume_history_stays_with_former_owner(site: MeterSite) -> 
     look(site)
     look(site)
     doors = ("promql", "now", "history", "measures")
-    assert seen(site, "demo") == {**{api_name: {1} for api_name in doors}, "names": {"secret"}}
-    assert seen(site, "other") == {**{api_name: {2} for api_name in doors}, "names": {"sold"}}
+    assert visible_data(site, "demo") == {
+        **{api_name: {1} for api_name in doors},
+        "names": {"secret"},
+    }
+    assert visible_data(site, "other") == {
+        **{api_name: {2} for api_name in doors},
+        "names": {"sold"},
+    }
     (past,) = site.metric("GET", "/v1/resource/volume").body
     assert past["original_resource_id"] == name
     assert past["ended_at"] is not None
@@ -119,7 +125,7 @@ def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: MeterSite
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]
 
 
-def give_image(site: MeterSite, name: str) -> None:
+def create_foreign_image(site: MeterSite, name: str) -> None:
     """Create an image with this ID in another project."""
     image = {"id": name, "disk_format": "raw", "container_format": "bare"}
     call = partial(site.call, who="other", prefix="/image/v2")
@@ -134,7 +140,7 @@ def test_image_with_id_of_custom_resource_does_not_hijack_it(site: MeterSite) ->
     """The resource keeps its metrics."""
     body = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
     created = site.metric("POST", "/v1/resource/generic", body).body
-    give_image(site, created["id"])
+    create_foreign_image(site, created["id"])
     look(site)
     assert site.metric("GET", f"/v1/resource/generic/{created['id']}").body == created
 
@@ -143,7 +149,7 @@ def test_image_with_id_of_deleted_volume_does_not_hijack_it(site: MeterSite) -> 
     """The volume's resource has ended, and its history stays with its owner."""
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
-    give_image(site, name)
+    create_foreign_image(site, name)
     volumes(site, "demo", f"/volumes/{name}", None, "DELETE")
     for _ in range(2):
         look(site)

@@ -46,7 +46,7 @@ class Cloud:
         self.gate = StaticGate(env, CREDENTIALS)
         self.front = SwiftFront(MemoryStore(env.wall_us, (policy,)), env, self.gate)
 
-    def let_in(self, token: str, verified: Verified, *rules: tuple[str, str]) -> None:
+    def add_caller(self, token: str, verified: Verified, *rules: tuple[str, str]) -> None:
         """Register a caller. `rules` are (method, path) access rules for its token."""
         caller = caller_of(verified)
         if rules:
@@ -85,7 +85,7 @@ class Cloud:
 def cloud() -> Cloud:
     """Return a cloud whose owner has a private object and an inbox container."""
     swift = Cloud()
-    swift.let_in("owner", person("ada", "team"))
+    swift.add_caller("owner", person("ada", "team"))
     for container in ("private", "inbox"):
         assert swift("owner", "PUT", f"/v1/AUTH_default-team/{container}")[0] == 201
     assert swift("owner", "PUT", "/v1/AUTH_default-team/private/list", SECRET)[0] == 201
@@ -131,7 +131,7 @@ def test_access_rules_apply_to_every_referenced_object(cloud: Cloud) -> None:
     """An inbox token cannot escape through a copy, manifest, symlink or bulk delete."""
     inbox = f"{TEAM}/inbox/**"
     rules = [(method, inbox) for method in ("GET", "PUT", "POST", "DELETE")]
-    cloud.let_in("limited", person("ada", "team"), *rules, ("POST", TEAM), ("PUT", TEAM))
+    cloud.add_caller("limited", person("ada", "team"), *rules, ("POST", TEAM), ("PUT", TEAM))
     assert cloud("limited", "GET", f"{TEAM}/private/list")[0] == 401
     assert cloud("limited", "GET", f"{TEAM}/private")[0] == 401
     assert cloud("limited", "PUT", f"{TEAM}/inbox/a", x_copy_from="private/list")[0] == 403
@@ -151,20 +151,20 @@ def test_access_rules_apply_to_every_referenced_object(cloud: Cloud) -> None:
 
 def test_access_rules_treat_encoded_slash_as_separator(cloud: Cloud) -> None:
     """`*` matches one segment of the decoded path. Rules may be plain or encoded."""
-    cloud.let_in("lister", person("ada", "team"), ("GET", f"{TEAM}/*"))
+    cloud.add_caller("lister", person("ada", "team"), ("GET", f"{TEAM}/*"))
     assert cloud("lister", "GET", f"{TEAM}/private")[0] == 200
     assert cloud("lister", "GET", f"{TEAM}/private%2Flist")[0] == 401
     assert cloud("owner", "PUT", f"{TEAM}/inbox/a%20b", b"x")[0] == 201
     for number, path in enumerate((f"{TEAM}/inbox/a b", f"{TEAM}/inbox/a%20b")):
-        cloud.let_in(f"reader{number}", person("ada", "team"), ("GET", path))
+        cloud.add_caller(f"reader{number}", person("ada", "team"), ("GET", path))
         assert cloud(f"reader{number}", "GET", f"{TEAM}/inbox/a%20b") == (200, b"x")
 
 
 def test_names_in_acls_apply_only_in_default_domain(cloud: Cloud) -> None:
     """For an account in another domain, `team:ada` matches no user, and only IDs do."""
-    cloud.let_in("stranger", person("ada", "team"))
-    cloud.let_in("boss", person("bob", "lab", "east"))
-    cloud.let_in("colleague", person("ada", "team", "east"))
+    cloud.add_caller("stranger", person("ada", "team"))
+    cloud.add_caller("boss", person("bob", "lab", "east"))
+    cloud.add_caller("colleague", person("ada", "team", "east"))
     lab = "/v1/AUTH_east-lab"
     assert cloud("boss", "PUT", f"{lab}/c", x_container_read="team:ada")[0] == 201
     assert cloud("boss", "PUT", f"{lab}/c/o", b"x")[0] == 201
@@ -176,14 +176,14 @@ def test_names_in_acls_apply_only_in_default_domain(cloud: Cloud) -> None:
     ids = "east-team:east-ada"
     assert cloud("boss", "POST", f"{lab}/c", x_container_read=ids)[0] == 204
     assert cloud("colleague", "GET", f"{lab}/c/o")[0] == 200
-    cloud.let_in("friend", person("eve", "friends"))
+    cloud.add_caller("friend", person("eve", "friends"))
     assert cloud("owner", "POST", f"{TEAM}/private", x_container_read="friends:eve")[0] == 204
     assert cloud("friend", "GET", f"{TEAM}/private/list") == (200, SECRET)
 
 
 def test_acls_without_names_work_while_identity_is_down(cloud: Cloud) -> None:
     """Only a grant by name needs to look up the account's domain."""
-    cloud.let_in("friend", person("eve", "friends"))
+    cloud.add_caller("friend", person("eve", "friends"))
     private = f"{TEAM}/private"
     cloud.gate.cut_off = True
     for granted, status in {
@@ -204,7 +204,7 @@ def test_acls_without_names_work_while_identity_is_down(cloud: Cloud) -> None:
 
 def test_only_owner_can_change_acls_and_temp_url_keys(cloud: Cloud) -> None:
     """Write access to an account allows neither setting nor removing them."""
-    cloud.let_in("writer", person("eve", "friends"))
+    cloud.add_caller("writer", person("eve", "friends"))
     acl = '{"read-write": ["default-friends:default-eve"]}'
     assert cloud("owner", "POST", TEAM, x_account_access_control=acl)[0] == 204
     opening = {

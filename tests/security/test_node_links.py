@@ -27,13 +27,13 @@ from core.rpc.link import FrameServer, Link, ServerConnection
 from core.rpc.membership import Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
 from noded import certificate_authority, join_client, primary, wire
-from noded.gossip import Gossip, ask
+from noded.gossip import Gossip, call_node
 from noded.join_token import decode_token
 from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.store import THROTTLE_NAME, RingStore
-from tests.unit.noded.cluster import NOW_US, add_node, application, make_keeper
+from tests.unit.noded.cluster import NOW_US, add_node, application, create_primary
 
 CLUSTER_KEY = b"k" * 32
 
@@ -52,7 +52,7 @@ class Pair:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.port = free_port()
-        self.alpha = make_keeper(root / "alpha", f"127.0.0.1:{self.port}")
+        self.alpha = create_primary(root / "alpha", f"127.0.0.1:{self.port}")
         self.beta = add_node(self.alpha, root / "beta", "beta", f"127.0.0.1:{free_port()}")
         self.address = f"tls:127.0.0.1:{self.port}"
 
@@ -110,7 +110,7 @@ def test_nodes_of_one_cluster_communicate_over_tls_1_3(pair: Pair, run) -> None:
 
 def test_node_of_another_cloud_is_rejected(pair: Pair, run) -> None:
     """Its certificate is from another CA, so the right cluster key does not help."""
-    other = make_keeper(pair.root / "other")
+    other = create_primary(pair.root / "other")
 
     async def work() -> None:
         async with pair.serve() as server, pair.link(other) as link:
@@ -256,7 +256,7 @@ def test_request_flood_does_not_block_joining(pair: Pair) -> None:
     async def work() -> None:
         tls = context(pair, certificate=False)
         ca_request = framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b""))
-        token = primary.make_token(pair.alpha, NOW_US)
+        token = primary.create_token(pair.alpha, NOW_US)
         join_request = wire.encode(_with_secret(application(pair.beta, "gamma", token), b"x" * 24))
         async with noded(pair.alpha):
             _, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
@@ -297,7 +297,7 @@ def test_node_can_join_through_any_node_with_valid_token(pair: Pair) -> None:
         beta_address = f"{pair.beta.config().cluster_listen}"
         env = RealEnv()
         async with noded(pair.alpha), noded(pair.beta):
-            text = primary.make_token(pair.alpha, env.wall_us())
+            text = primary.create_token(pair.alpha, env.wall_us())
             fingerprint, _ = decode_token(text)
             pem = await join_client.fetch_authority(beta_address, fingerprint)
             with pytest.raises(Refused, match="not the one of the token"):
@@ -425,7 +425,7 @@ def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
         async with noded(pair.alpha):
             pem = primary.authority_pem(pair.beta.identity)
             with pytest.raises(Conflict, match="not signed"):
-                await join_client.tell_list(pair.address, pem, forged)
+                await join_client.push_membership(pair.address, pem, forged)
             assert not trust.admits("beta")
             spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
             await spread.once()
@@ -467,7 +467,7 @@ def test_node_can_request_join_token_from_primary(pair: Pair) -> None:
                 trust=Trust(pair.beta.identity),
             )
             assert await link.wait_up(5)
-            text = (await ask(link, wire.TOKEN, wire.encode(60))).decode()
+            text = (await call_node(link, wire.TOKEN, wire.encode(60))).decode()
             link.close()
             await asyncio.sleep(0.01)
         assert len(decode_token(text)[1]) > 16
@@ -481,7 +481,7 @@ def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
 
     async def work() -> None:
         async with noded(pair.alpha):
-            text = primary.make_token(pair.alpha, RealEnv().wall_us())
+            text = primary.create_token(pair.alpha, RealEnv().wall_us())
             pem = primary.authority_pem(pair.alpha.identity)
             join_requests = [
                 application(machine, f"m{number}", text, f"h:{number + 1}")
@@ -504,7 +504,7 @@ def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
 def test_token_is_consumed_by_exactly_one_thread(pair: Pair) -> None:
     """Checking and consuming the token is atomic, despite contention for the ring lock."""
     for trial in range(5):
-        text = primary.make_token(pair.alpha, NOW_US)
+        text = primary.create_token(pair.alpha, NOW_US)
         names = [f"t{trial}-{number}" for number in range(4)]
         join_requests = [
             application(Installation(pair.root / name), name, text, f"{name}:1") for name in names

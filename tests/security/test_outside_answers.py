@@ -24,7 +24,7 @@ from core.http import external_client
 from core.http.download import Fetcher
 from core.http.external_client import ExternalClient, GuardedClient
 from core.http.server import HttpServer, Request, Response
-from tests.unit.core.test_https import make
+from tests.unit.core.test_https import create_certificate
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n"
@@ -109,7 +109,7 @@ def test_server_that_sends_no_payload_times_out(first: bytes, again: bytes) -> N
 
 @pytest.mark.parametrize("chunked", [False, True])
 def test_slow_reader_gets_all_data_sent_before_tls_closed(tmp_path: Path, chunked: bool) -> None:
-    certificate, key = make(tmp_path, "127.0.0.1")
+    certificate, key = create_certificate(tmp_path, "127.0.0.1")
     client_context, server_context = (
         ssl.create_default_context(cafile=certificate),
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
@@ -123,7 +123,7 @@ def test_slow_reader_gets_all_data_sent_before_tls_closed(tmp_path: Path, chunke
     async def work() -> int:
         async with (
             saying(pieces, tls=server_context) as host,
-            external_client._asked(
+            external_client._request(
                 "GET", f"https://{host}/", {}, None, ssl=client_context
             ) as response,
         ):

@@ -48,11 +48,11 @@ def test_foreign_port_with_server_id_is_not_used_or_deleted(
     server = site.begin()
     planted = {"device_id": server, "device_owner": "compute:nova", "project_id": OTHER}
     port = site.networks.add(**planted).id
-    site.settle()
+    site.run_until_idle()
     interfaces = site.call("GET", f"/servers/{server}/os-interface").body["interfaceAttachments"]
     assert [interface["port_id"] for interface in interfaces] != [port]
     site.call("DELETE", f"/servers/{server}")
-    site.settle()
+    site.run_until_idle()
     assert list(site.networks.ports) == [port]
 
 
@@ -92,7 +92,7 @@ def test_backup_rotation_ignores_images_with_forged_properties(site: ComputeHarn
     for number, owner in enumerate((OTHER, OWN)):
         name = VICTIM[:-1] + str(number)
         site.images.add(name, name="mine", owner=owner, properties=looks)
-    before = set(site.images.held)
+    before = set(site.images.all_images)
 
     def back_up(kind: str = "daily") -> str:
         body = {"name": "b", "backup_type": kind, "rotation": 1}
@@ -102,11 +102,11 @@ def test_backup_rotation_ignores_images_with_forged_properties(site: ComputeHarn
         return str(reply.body["image_id"])
 
     first, weekly, reassigned = back_up(), back_up("weekly"), back_up()
-    assert set(site.images.held) == before | {weekly, reassigned}
-    assert first not in site.images.held
+    assert set(site.images.all_images) == before | {weekly, reassigned}
+    assert first not in site.images.all_images
     site.images.change(reassigned, owner=OTHER)  # As an administrator would.
     last = back_up()
-    assert set(site.images.held) == before | {weekly, reassigned, last}
+    assert set(site.images.all_images) == before | {weekly, reassigned, last}
 
 
 def test_server_metadata_cannot_choose_image_id(site: ComputeHarness) -> None:
@@ -117,7 +117,7 @@ def test_server_metadata_cannot_choose_image_id(site: ComputeHarness) -> None:
     for action, body in (("createImage", {}), ("createBackup", more)):
         arguments = {"name": "copy", "metadata": planted, **body}
         assert site.act(server, action, arguments).status == 202
-        created = [image for image in site.images.held.values() if image.name == "copy"][-1]
+        created = [image for image in site.images.all_images.values() if image.name == "copy"][-1]
         assert (created.properties["note"], created.owner) == ("kept", OWN)
         assert created.id != VICTIM
         image_body = site.call("GET", f"/images/{created.id}", prefix="/image/v2").body
@@ -140,13 +140,13 @@ def test_volume_transferred_before_attach_is_not_touched(
     body["block_device_mapping_v2"] = [root, data]
     for caller in ("demo", "admin"):
         assert site.call("POST", "/servers", {"server": body}, who=caller).status in {202, 400}
-        site.settle()
+        site.run_until_idle()
         assert not [
             attachment
             for attachment in site.volumes.attachments.values()
             if attachment[0] == volume
         ]
-    assert volume in site.volumes.held
+    assert volume in site.volumes.all_volumes
     running = site.boot()["id"]
     body = {"volumeAttachment": {"volumeId": volume}}
     path = f"/servers/{running}/os-volume_attachments"

@@ -31,7 +31,7 @@ from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, reply
 SERVER = "44444444-0000-4000-8000-000000000001"
 
 
-class Heard:
+class RecordingApi:
     """A fake API process of the primary node that records its callers."""
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Heard:
 
 def test_node_identity_comes_from_its_certificate(tmp_path: Path) -> None:
     """A node name in the request is ignored. The primary's local daemons are trusted."""
-    pair, api, env = Pair(tmp_path), Heard(), RealEnv()
+    pair, api, env = Pair(tmp_path), RecordingApi(), RealEnv()
 
     async def body() -> None:
         async with api.listen(pair.alpha), noded(pair.alpha):

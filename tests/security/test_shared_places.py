@@ -66,7 +66,7 @@ def test_access_rule_matching_is_fast_on_hostile_input() -> None:
 )
 def test_access_rule_wildcard_matching(rule: str, fitting: list[str], others: list[str]) -> None:
     """`{name}` and `*` match part of one segment, and `**` matches anything or nothing."""
-    assert [path for path in fitting + others if pattern_of(rule).fits(path)] == fitting
+    assert [path for path in fitting + others if pattern_of(rule).matches(path)] == fitting
 
 
 @pytest.mark.parametrize("line", [b"a=" + b" " * 100_000 + b'"x"y', b"a\n" * 500_000])

@@ -61,7 +61,7 @@ class Cloud:
         attributes = {"binding:host_id": NODE, "device_owner": "compute:nova", **more}
         return self.site.make("port", who="admin", network_id=network["id"], **attributes)
 
-    def let_go(self, port: dict[str, Any]) -> None:
+    def release_port(self, port: dict[str, Any]) -> None:
         """Delete a port as Compute does after its guest is gone, freeing the address."""
 
         async def remove() -> None:
@@ -233,7 +233,7 @@ def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> 
     speak(answering, address, client)
     old.unplug()
     cloud.host.stop(signal.SIGKILL)
-    cloud.let_go(ports[0])
+    cloud.release_port(ports[0])
     fixed = [{"ip_address": address}]
     port = cloud.port(
         net, security_groups=[used], fixed_ips=fixed, mac_address=ports[0]["mac_address"]
@@ -265,7 +265,7 @@ def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> 
     answering.sendto(b"x", back)
     assert client.recv(100)
     old.unplug()
-    cloud.let_go(port)
+    cloud.release_port(port)
     fixed, mac = [{"ip_address": address_of(port)}], port["mac_address"]
     next_port = cloud.port(net, security_groups=[free], fixed_ips=fixed, mac_address=mac)
     (new,) = cloud.guests([next_port], "next")

@@ -35,7 +35,7 @@ async def learn_all(cloud: Cloud, *nodes: ObjectNode) -> None:
 Spoil = Callable[[Cloud, ObjectNode], Awaitable[int]]
 
 
-def held(node: ObjectNode) -> int:
+def register_count(node: ObjectNode) -> int:
     return node.device().register_count
 
 
@@ -52,7 +52,7 @@ async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
     """Zero a sector of long-synced data and cut power, forcing an index rebuild."""
     del cloud
     [data] = node.platter.segments()
-    at, before = data.find(b"photo 07"), held(node)
+    at, before = data.find(b"photo 07"), register_count(node)
     node.kill(power_loss=True)
     data[at - 100 : at + 412] = bytes(512)
     return before
@@ -64,7 +64,7 @@ async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
     for name in NAMES:
         await cloud.put(f"{name} again", b"x")
     await asyncio.sleep(1)
-    before = held(node)
+    before = register_count(node)
     node.kill(power_loss=True)
     node.platter.files = copy
     return before
@@ -83,7 +83,7 @@ def test_device_relearns_lost_records_before_voting(spoil: Spoil) -> None:
         node.start()
         await asyncio.sleep(1)
         assert node.device().state.doubt
-        assert held(node) < before
+        assert register_count(node) < before
         await cloud.put("while in doubt", b"new")
         for name in NAMES:
             assert await cloud.get(name) == name.encode()

@@ -16,13 +16,13 @@ import pytest
 from core.errors import NotFound
 from objectd import wire
 from ring.build import build
-from sim.cluster import KeeperNode, ObjectNode, SimCluster, ring_device
+from sim.cluster import ObjectNode, PrimaryNode, SimCluster, ring_device
 from sim.faults import quiet
 from sim.mutants import SCHEDULED
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import OBJECTS, BodyDigest, Draft, ObjectName
-from store.repair.peers import ask
+from store.repair.peers import call_for_body
 from store.repair.resync import relearn
 from store.repair.throttle import Throttle
 from tests.sim.test_once import HISTORIES
@@ -45,7 +45,7 @@ class Story:
         self.stay: list[int] = []  # Devices A and B.
 
     @property
-    def keeper(self) -> KeeperNode:
+    def keeper(self) -> PrimaryNode:
         assert self.cluster.keeper is not None
         return self.cluster.keeper
 
@@ -243,7 +243,7 @@ async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str
     async def send_fence(*devices: int) -> None:
         for number in devices:
             link = links.placement.targets[number].link
-            await ask(link, wire.FENCE, number, wire.encode(fence))
+            await call_for_body(link, wire.FENCE, number, wire.encode(fence))
 
     await send_fence(*story.stay, LEAVING)
     old = copy_of(a)
@@ -270,7 +270,7 @@ PLOTS: dict[str, Plot] = {
 }
 
 
-def told(plot: Plot, broken: frozenset[str]) -> tuple[str | None, str | None]:
+def run_plot(plot: Plot, broken: frozenset[str]) -> tuple[str | None, str | None]:
     async def work(world: World) -> tuple[str | None, str | None]:
         story = Story(world, broken)
         await story.begin()
@@ -296,14 +296,14 @@ def test_every_scheduled_mutant_has_a_schedule() -> None:
 )
 def test_ring_change_preserves_invariants_on_hard_schedules(plot: Plot) -> None:
     """Acknowledged writes are readable, and deleted objects stay deleted."""
-    expected, actual = told(plot, frozenset())
+    expected, actual = run_plot(plot, frozenset())
     assert actual == expected
 
 
 @pytest.mark.parametrize("mutant", sorted(PLOTS))
 def test_disabled_rule_breaks_its_schedule(mutant: str) -> None:
     """Without the rule, the same schedule produces a wrong read."""
-    expected, actual = told(PLOTS[mutant], frozenset({mutant}))
+    expected, actual = run_plot(PLOTS[mutant], frozenset({mutant}))
     assert actual != expected
 
 

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import pytest
 
 from ring.build import build
-from sim.cluster import SimCluster, make_draft, ring_device
+from sim.cluster import SimCluster, build_draft, ring_device
 from sim.faults import quiet
 from store.record import BodyDigest, Draft, ObjectName
 from tests.support.virtual_time import World, run
@@ -258,7 +258,7 @@ def test_two_machine_cluster_tolerates_losing_the_second() -> None:
     devices = tuple(
         dataclasses.replace(ring_device(number), node=f"m{number // 3}") for number in range(6)
     )
-    draft = make_draft(6)
+    draft = build_draft(6)
     epoch = build(dataclasses.replace(draft, devices=devices), None).epoch
     assert epoch.without_majority({3, 4, 5}) == 0
     assert epoch.without_majority({0, 1, 2}) == epoch.part_count

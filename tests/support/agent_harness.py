@@ -95,7 +95,7 @@ class AgentSite(ComputeHarness):
         self.run(asyncio.sleep(seconds))
         assert not [task.exception() for task in self._running if task.done()]
 
-    def ask(self, server_id: str, action: str, body: Any = None) -> None:
+    def start_action(self, server_id: str, action: str, body: Any = None) -> None:
         """Start a server action and assert that it was accepted."""
         reply = self.call("POST", f"/servers/{server_id}/action", {action: body})
         assert reply.status == 202, reply

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.migrations import SCHEMA as IDENTITY
-from blockd.app import make_app, prepare, worker_of
+from blockd.app import create_app, prepare, worker_of
 from blockd.contract import ExportInfo, ExportRow, Limits
 from blockd.db import job_queue
 from blockd.rules import RULES
@@ -34,7 +34,7 @@ from core.http.server import Request
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import migrate
-from imaged.app import make_service, open_library
+from imaged.app import create_service, open_library
 from imaged.content import Contents
 from imaged.db import images
 from imaged.image_api import ImageAPI
@@ -160,7 +160,7 @@ class Images:
             )
         )
         self.api = ImageAPI(self.library)
-        self.worker = make_service(self.library, site.authenticate, "http://x").worker
+        self.worker = create_service(self.library, site.authenticate, "http://x").worker
 
     def add(
         self, data: bytes = b"", *, who: str = "demo", status: str = "active", **columns: Any
@@ -174,7 +174,9 @@ class Images:
             if data:
                 row["volume_id"] = self.library.new_volume_id()
                 contents = Contents(self.library)
-                await contents.store(row["volume_id"], _one(data), size_hint=0, size_max=1 << 40)
+                await contents.store(
+                    row["volume_id"], _single_chunk(data), size_hint=0, size_max=1 << 40
+                )
                 await contents.freeze(row["volume_id"])
             async with self._site.database.write() as db:
                 await images.create(db, row)
@@ -202,7 +204,7 @@ class Images:
         self._site.run(work())
 
 
-async def _one(data: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
@@ -234,7 +236,7 @@ class MemoryChunks:
 
 
 class BlockStorageHarness:
-    """A harness for the Block Storage API; jobs run on `settle` or after each `call`."""
+    """A harness for the Block Storage API; jobs run on `run_until_idle` or after each `call`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
@@ -263,7 +265,7 @@ class BlockStorageHarness:
             self.callbacks,
         )
         self.run(prepare(self.service))
-        self.app = make_app(self.service, self.authenticate, "http://cloud.test:5000")
+        self.app = create_app(self.service, self.authenticate, "http://cloud.test:5000")
         self.worker = worker_of(self.service)
         self.settles = True  # Run jobs after each call.
         self._tokens: dict[str, str] = {}
@@ -281,7 +283,7 @@ class BlockStorageHarness:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
-    def settle(self) -> None:
+    def run_until_idle(self) -> None:
         """Run all ready jobs, including those of the image service."""
 
         async def work() -> None:
@@ -353,7 +355,7 @@ class BlockStorageHarness:
         """Send a request to a path below /volume/v3; `who=None` sends no token."""
         reply: Reply = self.run(self.acall(method, path, body, who=who, version=version, raw=raw))
         if self.settles:
-            self.settle()
+            self.run_until_idle()
         return reply
 
     async def acall(
@@ -390,7 +392,7 @@ class BlockStorageHarness:
         plural = f"{kind}s"
         reply = self.call("POST", f"/{plural}", {kind: attributes}, who=who)
         assert reply.status in {200, 202}, reply
-        self.settle()
+        self.run_until_idle()
         name = reply.body[kind]["id"]
         resource: dict[str, Any] = self.call("GET", f"/{plural}/{name}", who=who).body[kind]
         return resource

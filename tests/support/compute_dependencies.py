@@ -30,7 +30,7 @@ from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue
-from imaged.app import make_service, open_library
+from imaged.app import create_service, open_library
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
 from imaged.service import Service
@@ -180,7 +180,7 @@ class Images(ComputeDependency):
         )
         super().__init__(site, self.library.policy)
         self.api = ImageAPI(self.library)
-        image_service = make_service(self.library, authenticate, ADDRESS)
+        image_service = create_service(self.library, authenticate, ADDRESS)
         self.app, self.worker = image_service.app, image_service.worker
         # Skip hashing: a gigabyte of zeros takes seconds, and the image service's own tests cover
         # it.
@@ -211,7 +211,7 @@ class Images(ComputeDependency):
         self.do(lambda db: rows.update(db, images.TABLE, image_id, columns))
 
     @property
-    def held(self) -> dict[str, Image]:
+    def all_images(self) -> dict[str, Image]:
         """All undeleted images by ID."""
 
         async def load(db: Connection) -> dict[str, Image]:
@@ -252,11 +252,11 @@ class Volumes(ComputeDependency):
         )
         site.run(blockd.app.prepare(self.service))
         self.api = VolumeAPI(self.service)
-        self.app = blockd.app.make_app(self.service, authenticate, ADDRESS)
+        self.app = blockd.app.create_app(self.service, authenticate, ADDRESS)
         self.worker = blockd.app.worker_of(self.service)
 
     @property
-    def held(self) -> dict[str, Volume]:
+    def all_volumes(self) -> dict[str, Volume]:
         """All volumes by ID."""
 
         async def load(db: Connection) -> dict[str, Volume]:
@@ -289,7 +289,7 @@ class Volumes(ComputeDependency):
         self.site.run(self.worker.run_until_idle())
         if columns:
             self.change(volume.id, **columns)
-        return self.held[volume.id]
+        return self.all_volumes[volume.id]
 
     def lift_quotas(self) -> None:
         """Remove the demo project's snapshot, volume and gigabyte limits."""

@@ -1,7 +1,7 @@
 """In-process compute harness with real routes, SQL and underlying services.
 
 Hosts use fake hypervisors. The workers and host agents run in the harness's loop only while a test
-waits (`settle`).
+waits (`run_until_idle`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
 from computed.agent.loop import Agent, Orders
 from computed.agent.nvram import NvramStore
-from computed.app import make_app, prepare, worker_of
+from computed.app import create_app, prepare, worker_of
 from computed.contract import Capacity, DesiredHostState, HostReport
 from computed.db import servers
 from computed.hostsync import desired_state, observed_state
@@ -162,7 +162,7 @@ class LocalApi:
         if self.down:
             raise Unavailable("Down", "cut off")
         async with self._service.database.write() as db:
-            await observed_state.hear(db, self._service, self._host, host_report)
+            await observed_state.apply_report(db, self._service, self._host, host_report)
 
 
 class NearLink(ServiceLink):
@@ -232,9 +232,9 @@ class ComputeHarness:
         )
         self.run(prepare(self.service))
         subscribe(self.service, callbacks)
-        self.app = make_app(self.service, authenticate, "http://cloud.test:5000")
+        self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
         below = (self.networks.app, self.volumes.app, self.images.app)
-        placed = placement.make_app(self.service, authenticate, "http://cloud.test:5000")
+        placed = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
         self.apps = {api_app.prefix: api_app for api_app in (self.app, placed, *below)}
         apps.add(*self.apps.values())
         self.worker = worker_of(self.service)
@@ -283,7 +283,7 @@ class ComputeHarness:
             " BEGIN INSERT INTO seen VALUES (NEW.vm_state, NEW.task_state); END"
         )
 
-    def seen(self) -> list[tuple[str, str | None]]:
+    def recorded_states(self) -> list[tuple[str, str | None]]:
         """Return and clear the states recorded since the previous call."""
 
         async def run() -> list[tuple[str, str | None]]:
@@ -384,7 +384,7 @@ class ComputeHarness:
         self.agents[name]._told = None
         self.run(self.agents[name].act())
 
-    def settle(self, timeout_s: float = 20) -> None:
+    def run_until_idle(self, timeout_s: float = 20) -> None:
         """Run the workers and hosts until no job is pending."""
         self.run(self._settle(timeout_s))
 
@@ -417,10 +417,10 @@ class ComputeHarness:
             died = self.steps.count >= step
         finally:
             self.steps.die_at = -1
-        self.begin_anew()
+        self.restart_workers()
         return died
 
-    def begin_anew(self) -> None:
+    def restart_workers(self) -> None:
         """Replace the workers as after a crash; the new ones take over the old jobs."""
         self.worker = worker_of(self.service)
         self.volumes.worker = blockd.app.worker_of(self.volumes.service)
@@ -546,7 +546,7 @@ class ComputeHarness:
     def boot(self, **attributes: Any) -> dict[str, Any]:
         """Create a server and return it after its build has succeeded or failed."""
         name = self.begin(**attributes)
-        self.settle()
+        self.run_until_idle()
         return self.show(name)
 
     def show(self, name: str) -> dict[str, Any]:
@@ -559,7 +559,7 @@ class ComputeHarness:
     def act(self, name: str, action: str, body: Any = None, **options: Any) -> Reply:
         """Send a server action and run the resulting jobs."""
         reply = self.call("POST", f"/servers/{name}/action", {action: body}, **options)
-        self.settle()
+        self.run_until_idle()
         return reply
 
     def status(self, name: str) -> str:

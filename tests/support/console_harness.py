@@ -38,7 +38,7 @@ from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import Agents, Chunks, Exports, Nodes
 from sim.plane.site import SilentLog
-from tests.dashboard.visitor import Seen
+from tests.dashboard.visitor import LoadedPage
 from tests.support.console_objects import Objects
 from tests.support.databases import opened
 from tests.support.identity_harness import FakeClockEnv
@@ -138,7 +138,7 @@ class ConsoleSite:
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
 
-    def ask(self, person: Person, method: str, target: str, body: Any = None) -> ApiReply:
+    def call_api(self, person: Person, method: str, target: str, body: Any = None) -> ApiReply:
         """Send an API request directly with a person's token, bypassing the pages."""
         sent = {"x-auth-token": person.token}
         visit = PageRequest(self.site, Request("GET", "/", "", {}), {})
@@ -189,23 +189,23 @@ class Person:
         self.token = ""
         self.log_in(name, password)
 
-    def log_in(self, name: str, password: str) -> Seen:
+    def log_in(self, name: str, password: str) -> LoadedPage:
         """Log in through the form."""
         return self.post("/console/login", name=name, password=password)
 
-    def get(self, path: str) -> Seen:
+    def get(self, path: str) -> LoadedPage:
         """Request a page."""
         return self._site.run(self._send("GET", path, b""))
 
-    def post(self, path: str, **fields: str | list[str]) -> Seen:
+    def post(self, path: str, **fields: str | list[str]) -> LoadedPage:
         """Submit a form."""
         return self._site.run(self._send("POST", path, urlencode(fields, doseq=True).encode()))
 
-    def put(self, path: str, data: bytes) -> Seen:
+    def put(self, path: str, data: bytes) -> LoadedPage:
         """Upload a file, as a page's script would."""
         return self._site.run(self._send("PUT", path, data))
 
-    async def _send(self, method: str, path: str, data: bytes) -> Seen:
+    async def _send(self, method: str, path: str, data: bytes) -> LoadedPage:
         for _ in range(5):
             parts = urlsplit(path)
             headers = {b"host": b"cloud.test:5000", b"origin": ADDRESS.encode()}
@@ -234,11 +234,11 @@ class Person:
                 )
                 if "text/html" in response_headers["Content-Type"]:
                     check_page(text)
-                return Seen(response.status, urljoin(ADDRESS, path), text)
+                return LoadedPage(response.status, urljoin(ADDRESS, path), text)
             method, path, data = "GET", response_headers["Location"], b""
         raise AssertionError(f"{path} leads nowhere")
 
-    def until(self, path: str, words: str) -> Seen:
+    def until(self, path: str, words: str) -> LoadedPage:
         """Reload a page until it contains `words`, letting the services run meanwhile."""
         for _ in range(TURNS):
             page = self.get(path)

@@ -20,7 +20,7 @@ from core.env import Env
 from core.errors import Unavailable
 from core.http.server import Request
 from core.observability.metrics import Metrics
-from core.rpc.service_server import whole
+from core.rpc.service_server import read_response_body
 from proxy.authenticator import LinkGate
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
@@ -104,4 +104,4 @@ class Objects:
         response_headers = {name.lower(): value for name, value in response.headers}
         if response.length is not None:
             response_headers["content-length"] = str(response.length)
-        return Reply(response.status, response_headers, await whole(response))
+        return Reply(response.status, response_headers, await read_response_body(response))

@@ -19,7 +19,9 @@ def content(size: int = 8 * MIB) -> bytes:
     return bytes(data)
 
 
-def made(directory: Path, disk_format: str, data: bytes | None = None, *options: str) -> bytes:
+def converted_image(
+    directory: Path, disk_format: str, data: bytes | None = None, *options: str
+) -> bytes:
     """Return the bytes of an image in `disk_format` that contains `data`."""
     install("qemu-img")
     source, target = directory / "source.raw", directory / f"made.{disk_format}"

@@ -27,10 +27,12 @@ class Unsealed(dict[str, str]):
     __hash__ = None  # type: ignore[assignment]
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, dict) and _asked_for(self) == _asked_for(other)
+        return isinstance(other, dict) and _without_encryption_attribute(
+            self
+        ) == _without_encryption_attribute(other)
 
 
-def _asked_for(attributes: dict[str, str]) -> dict[str, str]:
+def _without_encryption_attribute(attributes: dict[str, str]) -> dict[str, str]:
     return {name: value for name, value in attributes.items() if name != ATTRIBUTE}
 
 

@@ -20,7 +20,7 @@ from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
 from meterd.local_measures import LocalMeasures
-from meterd.metrics.app import make_app, prepare
+from meterd.metrics.app import create_app, prepare
 from meterd.metrics.rules import RULES
 from meterd.points import MemoryPoints
 from meterd.service import Service
@@ -29,7 +29,7 @@ from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import end_all
 
 
-async def named(request: Request) -> Identity | None:
+async def identity_from_headers(request: Request) -> Identity | None:
     """Trust the identity that a request claims; `admin` is an administrator."""
     user = request.header("x-user-id") or ""
     project = request.header("x-project-id") or ""
@@ -50,7 +50,7 @@ async def no_roles(*_: object) -> frozenset[str]:
 
 
 class GnocchiSite:
-    """A new Metric service with in-memory measures; send requests with `ask`."""
+    """A new Metric service with in-memory measures; send requests with `call_api`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
@@ -67,7 +67,7 @@ class GnocchiSite:
             InProcessClient(),
             no_roles,
         )
-        self.app = make_app(self.service, named, "http://cloud.test:5000")
+        self.app = create_app(self.service, identity_from_headers, "http://cloud.test:5000")
 
         self.run(prepare(self.service))
 
@@ -80,7 +80,7 @@ class GnocchiSite:
         self.run(end_all(self.database))
         self.loop.close()
 
-    def ask(
+    def call_api(
         self, method: str, path: str, body: Any = None, who: str = "ann", **headers: str
     ) -> Reply:
         """Send a request below /v1 as user `who` of project `of-<who>`; `root` is an admin."""

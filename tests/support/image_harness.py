@@ -27,7 +27,7 @@ from core.jobs.worker import Worker
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database, migrate
-from imaged.app import make_service, open_library
+from imaged.app import create_service, open_library
 from imaged.db import images
 from imaged.service import Service
 from imaged.settings import FILE
@@ -101,7 +101,7 @@ class ImageHarness:
                 callbacks=Callbacks(),
             )
         )
-        self.service = make_service(self.library, self._authenticate, "http://cloud.test:5000")
+        self.service = create_service(self.library, self._authenticate, "http://cloud.test:5000")
         self.app, self.runner = self.service.app, Runner(self.service.worker)
         self.run(self.service.worker.take_over())
 
@@ -151,7 +151,7 @@ class ImageHarness:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(work)
 
-    def settle(self) -> None:
+    def run_until_idle(self) -> None:
         """Run all jobs that are due."""
         self.run(self.runner.settle())
 
@@ -245,7 +245,7 @@ class ImageHarness:
         """Upload an image's data."""
         return self.call("PUT", f"/v2/images/{image_id}/file", raw=data, headers=OCTETS, who=who)
 
-    def dawdle(
+    def start_stalled_upload(
         self, image_id: str, data: bytes, where: str = "file", *, announced: bool = True
     ) -> asyncio.Task[Any]:
         """Start an upload that sends some data and then stalls indefinitely."""
@@ -292,5 +292,5 @@ class ImageHarness:
         method = {"name": "web-download", "uri": url}
         reply = self.call("POST", f"/v2/images/{created['id']}/import", {"method": method}, who=who)
         assert reply.status == 202, reply
-        self.settle()
+        self.run_until_idle()
         return self.show(created["id"], who=who)

@@ -34,7 +34,7 @@ from core.installation import Config, Installation, Secrets
 from core.real import RealEnv, make_directory
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
-from core.runtime.netns import host_namespace, named
+from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent import prerequisites, tap
 from networkd.agent.netns import tool, within
 from networkd.contract import HostReport, HostState
@@ -309,7 +309,7 @@ class Host:
             config, Secrets(b"k" * 32, b"t" * 32, "a", "s", "u", "k", "account")
         )
         keyring.create(self.installation.keys, RealEnv())
-        primary.found(self.installation, config)
+        primary.create_cluster(self.installation, config)
         settings = {"tunnel_address": self.address, "tunnel_device": "under"}
         (self.installation.data / "network.json").write_text(json.dumps(settings))
 
@@ -424,7 +424,7 @@ class Lab:
 
     def left(self) -> list[str]:
         """Return the hosts' namespaces that still exist."""
-        return [name for host in self.hosts for name in named(host.space)]
+        return [name for host in self.hosts for name in list_namespaces(host.space)]
 
 
 @contextlib.contextmanager

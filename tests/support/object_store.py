@@ -8,7 +8,7 @@ from typing import Any
 from core.api.client import Reply
 from core.env import Env
 from core.http.message import Request
-from core.rpc.service_server import whole
+from core.rpc.service_server import read_response_body
 from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
@@ -54,9 +54,11 @@ class ObjectStore:
         request.body.finish()
         response = await self._front.handle(request)
         response_headers = {name.lower(): value for name, value in response.headers}
-        return Reply(response.status, response_headers, await whole(response))
+        return Reply(response.status, response_headers, await read_response_body(response))
 
-    async def ask(self, project_id: str, method: str, path: str, **headers: str) -> Reply:
+    async def call_as_member(
+        self, project_id: str, method: str, path: str, **headers: str
+    ) -> Reply:
         """Send a request as a project member; `_` in header names becomes a hyphen."""
         sent = {name.replace("_", "-"): header_value for name, header_value in headers.items()}
         sent["X-Auth-Token"] = self.token_of(project_id, "someone")
@@ -64,5 +66,5 @@ class ObjectStore:
 
     async def names(self, project_id: str) -> list[str]:
         """Return the names of a project's containers."""
-        reply = await self.ask(project_id, "GET", "?format=json")
+        reply = await self.call_as_member(project_id, "GET", "?format=json")
         return [container["name"] for container in json.loads(reply.body or b"[]")]

@@ -56,9 +56,9 @@ class OpenIdProvider:
         )
         self._configure(self._run("jwk", "create", "rsa"))
         self._run("install")
-        user = self._make("user", "--user-name", "alice", "--password", "correct horse",
+        user = self._create("user", "--user-name", "alice", "--password", "correct horse",
                           "--family-name", "Liddell", "--emails", "alice@corp.test")  # fmt: skip
-        self._make("group", "--display-name", "staff", "--members", user)
+        self._create("group", "--display-name", "staff", "--members", user)
         for name in ("ringstack", "another-site"):
             self._new_client(name)
         self._commands.communicate()
@@ -89,14 +89,14 @@ class OpenIdProvider:
         assert code == 0, everything[-1500:]
         return str(output)
 
-    def _make(self, kind: str, *arguments: str) -> str:
+    def _create(self, kind: str, *arguments: str) -> str:
         return str(json.loads(self._run("create", kind, *arguments))["id"])
 
     def _new_client(self, name: str) -> None:
         """Create a client that is the audience of its own tokens."""
         secret = f"secret of {name}".replace(" ", "-")
         scopes = [part for s in ("openid", "profile", "email", "groups") for part in ("--scope", s)]
-        client_id = self._make(
+        client_id = self._create(
             "client",
             "--client-id", name, "--client-secret", secret, "--client-name", name,
             "--grant-types", "password", "--token-endpoint-auth-method", "client_secret_basic",

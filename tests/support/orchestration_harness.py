@@ -31,7 +31,7 @@ from stackd.app import (
     prepare,
     worker_of,
 )
-from stackd.cloudformation.authentication import signed_door
+from stackd.cloudformation.authentication import signature_authenticator
 from stackd.containers import Containers
 from stackd.db import stacks
 from stackd.engine import converge
@@ -67,7 +67,7 @@ def template_of(outputs: Any = None, **resources: Any) -> dict[str, Any]:
     return {"heat_template_version": VERSION, "resources": resources, "outputs": output_section}
 
 
-def ask(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
+def call_service(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
     """Call another service as an admin; return the body, or the status on an error."""
     context = RequestContext(
         site.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
@@ -104,7 +104,7 @@ class OrchestrationHarness(ComputeHarness):
         self.apps[app.prefix] = app
         self.service.apps.add(app)
         self.signers: dict[str, tuple[str, Identity]] = {}  # Secret and identity by access key.
-        signed = signed_door(self.env, self.app._authenticate, self.signer_of)
+        signed = signature_authenticator(self.env, self.app._authenticate, self.signer_of)
         query_app = make_query_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = worker_of(self.stackd)
@@ -159,7 +159,7 @@ class OrchestrationHarness(ComputeHarness):
     def made(self, name: str = "one") -> dict[str, Any]:
         """Wait until no stack operation is in progress, and return the named stack."""
         self.finish()
-        return self.seen_stack(name)
+        return self.show_stack(name)
 
     def change(
         self, template: Any, name: str = "one", who: str = "demo", **body: Any
@@ -196,7 +196,7 @@ class OrchestrationHarness(ComputeHarness):
         """Return a stack's output values by key."""
         return {
             output["output_key"]: output["output_value"]
-            for output in self.seen_stack(name)["outputs"]
+            for output in self.show_stack(name)["outputs"]
         }
 
     def clear(self) -> None:
@@ -224,7 +224,7 @@ class OrchestrationHarness(ComputeHarness):
 
         assert self.run(forget()) == []
 
-    def seen_stack(self, name: str = "one") -> dict[str, Any]:
+    def show_stack(self, name: str = "one") -> dict[str, Any]:
         """Return a stack's API representation."""
         summary = self.stack("GET", "/stacks?show_deleted=1&name=" + name).body["stacks"][0]
         reply = self.stack("GET", f"/stacks/{name}/{summary['id']}")
@@ -234,7 +234,7 @@ class OrchestrationHarness(ComputeHarness):
 
     def resources(self, name: str = "one") -> dict[str, dict[str, Any]]:
         """Return a stack's resources by name."""
-        body = self.seen_stack(name)
+        body = self.show_stack(name)
         reply = self.stack("GET", f"/stacks/{name}/{body['id']}/resources?with_detail=1")
         return {entry["resource_name"]: entry for entry in reply.body["resources"]}
 
@@ -253,12 +253,12 @@ class OrchestrationHarness(ComputeHarness):
 
         return bool(self.run(reconcile_roots()))
 
-    def begin_anew(self) -> None:
+    def restart_workers(self) -> None:
         """Also replace the stack worker."""
-        super().begin_anew()
+        super().restart_workers()
         self.stack_worker = worker_of(self.stackd)
 
-    def pass_time(self, seconds: int) -> None:
+    def advance_clock(self, seconds: int) -> None:
         """Advance the clock and send host reports, so that the hosts do not appear down."""
         self.env.advance(seconds)
         for name in self.agents:
@@ -270,8 +270,8 @@ class OrchestrationHarness(ComputeHarness):
             if not self.look():
                 self.run(self.stack_worker.run_until_idle())
                 return
-            self.settle()
-            self.pass_time(min(300, 1 << number // 4))
+            self.run_until_idle()
+            self.advance_clock(min(300, 1 << number // 4))
         raise AssertionError("a stack is still being worked on")
 
 

@@ -153,7 +153,7 @@ def wait_gone(pid: int) -> None:
     raise AssertionError(f"process {pid} does not end")
 
 
-def make_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
+def create_file_tree(root: Path, *, files_min: int, bytes_min: int) -> None:
     """Copy this machine's files into a tree with a minimum file count and size."""
     rng = random.Random(7)
     count = total = 0

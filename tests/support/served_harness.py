@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from authd.app import make_app, open_authority
 from authd.bootstrap import Plan, bootstrap
-from core.api.app import refusal
+from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.http.server import Request, Response
@@ -69,17 +69,17 @@ class ServedSite:
     async def _handle(self, request: Request) -> Response:
         app = self.site.apps.get("/" + request.path.split("/")[1])
         if app is None:
-            return refusal(Fault(404, "There is no such service."))
+            return error_response(Fault(404, "There is no such service."))
         return await app.handle(request)
 
     def _offer(self, kind: str, url: str) -> None:
         """Register a service and its endpoints in the catalog."""
-        service = self._ask("services", {"service": {"type": kind, "name": kind}})["service"]
+        service = self._create("services", {"service": {"type": kind, "name": kind}})["service"]
         for interface in ("public", "internal", "admin"):
             endpoint = {"service_id": service["id"], "interface": interface, "url": url}
-            self._ask("endpoints", {"endpoint": endpoint | {"region_id": REGION}})
+            self._create("endpoints", {"endpoint": endpoint | {"region_id": REGION}})
 
-    def _ask(self, path: str, body: Any) -> Any:
+    def _create(self, path: str, body: Any) -> Any:
         reply = self.site.call("POST", f"/v3/{path}", body, who="admin", prefix="/identity")
         assert reply.status == 201, reply
         return reply.body

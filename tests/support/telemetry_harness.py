@@ -73,7 +73,7 @@ class MeterSite(OrchestrationHarness):
         events.subscribe(self.meterd)
         self.record = Record(self.meterd)
         self.record.subscribe()
-        for make in (metrics.make_app, alarms.make_app, prometheus.make_app, samples.make_app):
+        for make in (metrics.create_app, alarms.create_app, prometheus.make_app, samples.make_app):
             app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
             self.apps[app.prefix] = app
             self.service.apps.add(app)
@@ -121,21 +121,21 @@ class MeterSite(OrchestrationHarness):
         assert reply.status == 200, reply
         return [value for _, _, value in reply.body]
 
-    def make_alarm(self, definition: dict[str, Any], who: str = "demo") -> dict[str, Any]:
+    def create_alarm(self, definition: dict[str, Any], who: str = "demo") -> dict[str, Any]:
         """Create an alarm and return its API representation."""
         reply = self.alarming("POST", "/v2/alarms", definition, who=who)
         assert reply.status == 201, reply
         created: dict[str, Any] = reply.body
         return created
 
-    def seen_alarm(self, created: dict[str, Any]) -> dict[str, Any]:
+    def show_alarm(self, created: dict[str, Any]) -> dict[str, Any]:
         """Return an alarm's current API representation."""
         reply = self.alarming("GET", f"/v2/alarms/{created['alarm_id']}", who="admin")
         assert reply.status == 200, reply
         body: dict[str, Any] = reply.body
         return body
 
-    def look_at_alarms(self) -> None:
+    def evaluate_alarms(self) -> None:
         """Advance the clock by a minute, evaluate the due alarms and run their actions."""
         self.env.advance(61)
         for name in self.agents:  # Simulate the reports that hosts sent meanwhile.

@@ -14,7 +14,7 @@ import pytest
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from tests.support.running_cloud import RunningCloud
-from tests.system.test_power_cut import ask, boot, private_key
+from tests.system.test_power_cut import boot, private_key, run_in_guest
 from tests.system.test_servers import host_is_up, taps, until
 from tests.system.test_volume_device import credentials
 
@@ -40,7 +40,7 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
     running.end()
 
 
-def told(api: Any, meter: str) -> float:
+def reported_value(api: Any, meter: str) -> float:
     """Return the only guest's meter value, from a measurement taken after this call."""
 
     def newest(query: str) -> float:
@@ -75,14 +75,14 @@ def test_measurements_match_kernel_counters(cloud: RunningCloud) -> None:
     key = private_key(api, cloud.data.parent)
     address = boot(api, "busy")
     server_id = api.compute.find_server("busy").id
-    ask(key, address, "echo up")
+    run_in_guest(key, address, "echo up")
     for meter, command, counted, share in (
         ("cpu", BURN, lambda: counted_cpu_ns(server_id), 0.02),
         ("network_outgoing_bytes", SEND, lambda: counted_bytes(cloud), 0.01),
     ):
-        reported, kernels = -told(api, meter), -counted()
-        ask(key, address, command)
-        reported, kernels = reported + told(api, meter), kernels + counted()
+        reported, kernels = -reported_value(api, meter), -counted()
+        run_in_guest(key, address, command)
+        reported, kernels = reported + reported_value(api, meter), kernels + counted()
         print(f"{meter}: {reported:.0f} told, {kernels} counted")
         assert kernels > 10**8
         assert reported == pytest.approx(kernels, rel=share)

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.runtime.netns import named
+from core.runtime.netns import list_namespaces
 from networkd.agent.netns import tool, within
 from networkd.contract import (
     Address,
@@ -277,7 +277,7 @@ def test_guests_have_egress_and_are_reachable_by_floating_ip(site: Site) -> None
     assert a2.reaches(FLOATING, 22)
     assert a3.reaches(FLOATING, 22)
     assert a1.reaches(FLOATING, 22)
-    sources = seen_sources(site, {A1: FLOATING, A3: OWN})
+    sources = observed_source_addresses(site, {A1: FLOATING, A3: OWN})
     assert sources == {A1: FLOATING, A3: OWN}
     site.outside("ip", "route", "add", "10.0.0.0/24", "via", OWN)
     assert not site.comes_in(IPS[A1], 22)
@@ -300,14 +300,14 @@ def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
     assert site.comes_in(FLOATING, 22)
     site.cloud.router = router
     site.make()
-    assert seen_sources(site, {A1: FLOATING}) == {A1: FLOATING}
+    assert observed_source_addresses(site, {A1: FLOATING}) == {A1: FLOATING}
     for connection in (inward, shared):
         connection.end()
     listener.close()
     assert a1.reaches(FLOATING, 22)
 
 
-def seen_sources(site: Site, port_ids: dict[str, str]) -> dict[str, str]:
+def observed_source_addresses(site: Site, port_ids: dict[str, str]) -> dict[str, str]:
     """Return the source address that the outside world sees for each guest."""
     listener = within(site.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
     sources = {}
@@ -651,7 +651,7 @@ def test_flows_survive_agent_restarts(site: Site) -> None:
 
 def links(site: Site) -> list[str]:
     """Return the first host's interfaces with their indexes, which change on recreation."""
-    spaces = named(site.one.space)
+    spaces = list_namespaces(site.one.space)
     return [line for space in spaces for line in run("ip", "-n", space, "-o", "link").splitlines()]
 
 
@@ -677,7 +677,7 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
 def test_agent_restart_restores_missing_configuration(site: Site) -> None:
     """Manually removed interfaces, routes, addresses and rules are all recreated."""
     space = site.one.space
-    router = next(name for name in named(space) if "-r-" in name)
+    router = next(name for name in list_namespaces(space) if "-r-" in name)
     run("ip", "-n", router, "route", "del", "default")
     run("ip", "-n", router, "addr", "del", f"{FLOATING}/32", "dev", f"port{GATE[:11]}")
     run("ip", "-n", space, "link", "del", f"leg{LEG_A[:11]}")
@@ -705,7 +705,7 @@ def test_moved_router_is_reachable_immediately(site: Site) -> None:
     a1, a3 = site.guests[A1], site.guests[A3]
     assert a1.pings("10.0.0.1")
     site.one.stop(signal.SIGKILL)
-    router = next(name for name in named(site.one.space) if "-r-" in name)
+    router = next(name for name in list_namespaces(site.one.space) if "-r-" in name)
     run("ip", "-n", router, "link", "set", f"port{LEG_A[:11]}", "down")
     site.cloud.version += 1
     state = site.cloud.state("two")
@@ -748,13 +748,13 @@ def test_networks_that_are_no_longer_desired_are_removed(site: Site) -> None:
     empty = HostState(f"v{site.cloud.version}", "two")
     report = site.two.want(empty)
     assert report.ports == ()
-    until(lambda: named(site.two.space) == [site.two.space])
+    until(lambda: list_namespaces(site.two.space) == [site.two.space])
     left = run("ip", "-n", site.two.space, "-o", "link").splitlines()
     assert len(left) == 1
     for host in (site.one, site.two):
         host.stop()
         host.clean()
-        assert named(host.space) == []
+        assert list_namespaces(host.space) == []
         assert not Path("/run/ringstack", host.space).exists()
     assert "rs" not in site.outside("ip", "-o", "link")
 

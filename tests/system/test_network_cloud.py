@@ -47,9 +47,9 @@ class Site:
         routes = [{"destination": destination, "nexthop": hop} for destination, hop in pairs]
         assert self.api.update("router", self.router["id"], routes=routes).status == 200
         assert self.cloud.sync() == {}
-        return self.held()
+        return self.kernel_routes()
 
-    def held(self) -> str:
+    def kernel_routes(self) -> str:
         return self.cloud.inside(self.router, "ip", "route")
 
 
@@ -60,7 +60,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield Site(network_cloud)
 
 
-def asked(guest: Guest, name: str) -> bool:
+def resolves(guest: Guest, name: str) -> bool:
     """Return True if the guest's DNS server resolves a name."""
     server = Path(f"{guest.lab.directory}/guest.dns").read_text().split()[0]
     command = tool(guest.name, "busybox", "nslookup", "-type=a", name, server)
@@ -70,11 +70,11 @@ def asked(guest: Guest, name: str) -> bool:
 def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
     """A name stops resolving when its port is deleted, even if a DHCP lease remains."""
     assert site.guest.address().startswith("10.0.0.")
-    assert asked(site.guest, "web.example.org.openstacklocal")
+    assert resolves(site.guest, "web.example.org.openstacklocal")
     gone = site.cloud.port(site.net, dns_name="gone")
     assert site.cloud.sync() == {}
     site.cloud.guest(gone, "gone").unplug()
-    until(lambda: asked(site.guest, "gone.openstacklocal"), PATIENCE_S, "the name to come")
+    until(lambda: resolves(site.guest, "gone.openstacklocal"), PATIENCE_S, "the name to come")
     site.api.call("DELETE", f"/ports/{gone['id']}", who="admin")
     assert site.cloud.sync() == {}
     host = site.cloud.hosts[0]
@@ -82,8 +82,8 @@ def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
     host.start()  # Forces the full reconcile pass that otherwise runs once a minute.
     until(
         lambda: (
-            asked(site.guest, "web.example.org.openstacklocal")
-            and not asked(site.guest, "gone.openstacklocal")
+            resolves(site.guest, "web.example.org.openstacklocal")
+            and not resolves(site.guest, "gone.openstacklocal")
         ),
         PATIENCE_S,
         "the name to go",
@@ -125,7 +125,7 @@ def test_extra_routes_match_the_api(site: Site) -> None:
 
 def test_extra_route_to_a_connected_subnet_is_reversible(site: Site) -> None:
     """The route diverts traffic to its next hop, and removing it restores the old state."""
-    before = site.held()
+    before = site.kernel_routes()
     during = site.routes(("10.0.0.0/24", "10.0.0.9"))
     assert "10.0.0.0/25 via 10.0.0.9" in during
     assert not site.guest.pings(OUTSIDE)
@@ -146,11 +146,11 @@ def test_extra_route_to_a_connected_subnet_is_reversible(site: Site) -> None:
 )
 def test_manual_changes_are_reverted_promptly(site: Site, commands: tuple[str, ...]) -> None:
     """Drift is repaired without any other change, before the next full reconcile pass."""
-    before = site.held()
+    before = site.kernel_routes()
     for command in commands:
         site.cloud.inside(site.router, "ip", *command.split())
-    assert site.held() != before
-    until(lambda: site.held() == before, PATIENCE_S, "the router's routes")
+    assert site.kernel_routes() != before
+    until(lambda: site.kernel_routes() == before, PATIENCE_S, "the router's routes")
     assert site.guest.pings(OUTSIDE)
 
 
@@ -166,14 +166,14 @@ def test_dnsmasq_files_written_before_an_agent_crash_are_reloaded(
     names.write_text("")
     run("pkill", "-HUP", "--pidfile", str(directory / "pid"))
     until(
-        lambda: not asked(site.guest, "web.example.org.openstacklocal"),
+        lambda: not resolves(site.guest, "web.example.org.openstacklocal"),
         PATIENCE_S,
         "the name to go",
     )
     names.write_text(text)
     (directory / "read").write_text("older")
     host.start()
-    until(lambda: asked(site.guest, "web.example.org.openstacklocal"), PATIENCE_S, "the name")
+    until(lambda: resolves(site.guest, "web.example.org.openstacklocal"), PATIENCE_S, "the name")
 
 
 def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
@@ -255,7 +255,7 @@ def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
         network_cloud.settings(host, nat=True, name_servers=[WORLD])
         host.start()
         until(lambda: site.guest.pings(WORLD), PATIENCE_S, "the way out")
-        until(lambda: asked(site.guest, "world.example"), PATIENCE_S, "a name of the world")
+        until(lambda: resolves(site.guest, "world.example"), PATIENCE_S, "a name of the world")
         run("ip", "-n", host.machine, "link", "set", "eth0", "down")
         run("ip", "-n", host.machine, "link", "set", "eth0", "name", "docker0", "up")
         assert run(*tool(host.machine, "ping", "-c", "1", "-W", "2", WORLD))

@@ -66,7 +66,7 @@ def nft(namespace: str, *arguments: str, text: str = "") -> str:
     return done.stdout
 
 
-def held(namespace: str) -> list[str]:
+def loaded_ruleset(namespace: str) -> list[str]:
     """Return the kernel's ruleset as sorted lines, independent of creation order."""
     listed = nft(namespace, "-s", "list", "ruleset").replace(", ", "\n")
     return sorted(line.strip().rstrip(",") for line in listed.splitlines())
@@ -82,9 +82,9 @@ def test_incremental_update_equals_a_full_reload(
     nft(namespace, "flush", "ruleset")
     nft(namespace, "-f", "-", text=transaction(Rules("", old)))
     nft(namespace, "-f", "-", text=transaction(Rules("", new, known=old)))
-    changed = held(namespace)
+    changed = loaded_ruleset(namespace)
     nft(namespace, "-f", "-", text=transaction(Rules("", new)))
-    assert changed == held(namespace)
+    assert changed == loaded_ruleset(namespace)
 
 
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])

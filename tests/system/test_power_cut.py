@@ -16,7 +16,7 @@ import pytest
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from core.installation import Installation
-from core.runtime.netns import host_namespace, named
+from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_gone
@@ -48,7 +48,7 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
     running.end()
 
 
-def ask(key: Path, address: str, command: str) -> str:
+def run_in_guest(key: Path, address: str, command: str) -> str:
     """Run a command in a guest, retrying until it produces output; return the output."""
     options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
     words = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
@@ -91,12 +91,12 @@ def cut_power(cloud: RunningCloud) -> None:
     """Kill all daemons, libvirtd, guests and DHCP servers, and drop their kernel state."""
     prefix = host_namespace(Installation(cloud.data))
     pids = [int(row["pid"]) for row in cloud.processes()]
-    for name in named(prefix):
+    for name in list_namespaces(prefix):
         pids += map(int, subprocess.check_output(["ip", "netns", "pids", name]).split())
     for end in (kill, wait_gone):
         for pid in pids:
             end(pid)
-    for name in named(prefix):
+    for name in list_namespaces(prefix):
         subprocess.run(["ip", "netns", "del", name], check=True)
     with contextlib.suppress(FileNotFoundError):
         shutil.rmtree(ROOT / prefix)
@@ -118,11 +118,11 @@ def test_ten_guests_recover_with_their_written_data(cloud: RunningCloud) -> None
     addresses = []
     for number in range(GUESTS):
         addresses.append(boot(api, f"guest-{number}"))
-        ask(key, addresses[-1], f"({WRITE}) >/dev/null 2>&1 </dev/null & echo begun")
-    counts = [int(ask(key, floating_ip, "cat /run/count")) for floating_ip in addresses]
+        run_in_guest(key, addresses[-1], f"({WRITE}) >/dev/null 2>&1 </dev/null & echo begun")
+    counts = [int(run_in_guest(key, floating_ip, "cat /run/count")) for floating_ip in addresses]
     cut_power(cloud)
     began_s = time.monotonic()
     cloud.up(guests=True)
     for address, count in zip(addresses, counts, strict=True):
-        assert int(ask(key, address, "head -c 512 /dev/vdb")) >= count
+        assert int(run_in_guest(key, address, "head -c 512 /dev/vdb")) >= count
     print(f"all answer after {time.monotonic() - began_s:.0f} s")

@@ -56,7 +56,7 @@ def test_ring_change_under_load_loses_nothing(tmp_path: Path) -> None:
 
 async def _story(cloud: RunningCloud, tmp_path: Path) -> None:
     async with s3(cloud) as client:
-        (await client.make_container(BUCKET)).expect()
+        (await client.create_container(BUCKET)).expect()
         for number in range(OBJECTS):
             (await client.put(BUCKET, f"o{number}", body_of(number))).expect()
     stop = asyncio.Event()

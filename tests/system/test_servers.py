@@ -20,7 +20,7 @@ from cli.cloud import compute_prerequisites
 from cli.demo.server import show_server
 from cli.guest import image as guest_image
 from core.installation import Installation
-from core.runtime.netns import host_namespace, named
+from core.runtime.netns import host_namespace, list_namespaces
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill
 from tests.system.test_volume_device import credentials
@@ -61,7 +61,7 @@ def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
         time.sleep(0.1)
 
 
-def told(cloud: RunningCloud, *words: str) -> object:
+def openstack_json(cloud: RunningCloud, *words: str) -> object:
     """Run an `openstack` command and return its decoded JSON output."""
     return json.loads(cloud.run("openstack", *words, "-f", "json").stdout or "null")
 
@@ -85,8 +85,8 @@ def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> 
     picture = tmp_path / "screen.png"
     asyncio.run(show_server(Installation(cloud.data), picture))
     assert picture.read_bytes().startswith(PNG)
-    assert told(cloud, "server", "list") == []
-    assert told(cloud, "volume", "list", "--all-projects") == []
+    assert openstack_json(cloud, "server", "list") == []
+    assert openstack_json(cloud, "volume", "list", "--all-projects") == []
     until(lambda: taps(cloud) == [] and machines(cloud) == [])
 
 
@@ -99,7 +99,7 @@ def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> 
 )
 def test_kill_during_create_and_delete_leaks_nothing(cloud: RunningCloud, victim: str) -> None:
     """The server ends in ACTIVE or ERROR, and deleting it releases all its resources."""
-    created = told(
+    created = openstack_json(
         cloud,
         *("server", "create", "--image", "guest", "--flavor", "tiny", "--network", "private"),
         f"kill-{victim}",
@@ -120,8 +120,8 @@ def test_kill_during_create_and_delete_leaks_nothing(cloud: RunningCloud, victim
     kill(cloud.pid(victim))
     until(lambda: status() == "", SETTLED_S)
     until(lambda: taps(cloud) == [] and machines(cloud) == [], SETTLED_S)
-    assert told(cloud, "volume", "list", "--all-projects") == []
-    ports = told(cloud, "port", "list", "--device-owner", "compute:nova")
+    assert openstack_json(cloud, "volume", "list", "--all-projects") == []
+    ports = openstack_json(cloud, "port", "list", "--device-owner", "compute:nova")
     assert ports == []
     exports = json.loads(cloud.command("volume", "exports", "--json"))
     assert exports == []
@@ -259,9 +259,9 @@ def test_stopping_the_cloud_leaves_no_guest_and_no_network(
     """`down` removes guests, libvirtd and all namespaces, and `up` restores the networks."""
     del tmp_path
     prefix = host_namespace(Installation(cloud.data))
-    assert named(prefix) != []
+    assert list_namespaces(prefix) != []
     cloud.down()
-    assert named(prefix) == []
+    assert list_namespaces(prefix) == []
     assert not list((cloud.data / "compute").glob("*.pid"))
     cloud.up(guests=True)
-    until(lambda: len(named(prefix)) > 1)
+    until(lambda: len(list_namespaces(prefix)) > 1)

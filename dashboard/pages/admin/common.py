@@ -33,7 +33,7 @@ STATES = {
 }
 
 
-async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the operator API at a path below /operate/v1 and return the response body.
 
     Raises:

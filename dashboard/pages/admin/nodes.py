@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from core.http.message import Response
-from dashboard.pages.admin.common import ask
+from dashboard.pages.admin.common import call_api
 from dashboard.render import show
 from dashboard.request_context import PageRequest
 
@@ -17,8 +17,8 @@ REQUESTS = 10
 async def nodes(visit: PageRequest) -> Response:
     """Render the node list, omitting hypervisor data if the compute API fails."""
     node_report, slow, guests = await asyncio.gather(
-        ask(visit, "GET", "/nodes"),
-        ask(visit, "GET", f"/requests?limit={REQUESTS}"),
+        call_api(visit, "GET", "/nodes"),
+        call_api(visit, "GET", f"/requests?limit={REQUESTS}"),
         visit.ask("GET", HYPERVISORS),
     )
     hosts: list[dict[str, Any]] = guests.body["hypervisors"] if guests.status == 200 else []

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.admin.common import ask
+from dashboard.pages.admin.common import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest
 
@@ -29,7 +29,7 @@ async def request(visit: PageRequest) -> Response:
     if not name:
         return login.led(f"{PREFIX}/nodes")
     body, ring = await asyncio.gather(
-        ask(visit, "GET", f"/requests/{quote(name, safe='')}"), ask(visit, "GET", "/ring")
+        call_api(visit, "GET", f"/requests/{quote(name, safe='')}"), call_api(visit, "GET", "/ring")
     )
     disks = {device["id"]: device["name"] for device in ring["ring"]["devices"]}
     trace = body["request"]

@@ -11,7 +11,7 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import ring_chart
-from dashboard.pages.admin.common import STATES, ask, fill, headline
+from dashboard.pages.admin.common import STATES, call_api, fill, headline
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, is_number
 
@@ -26,7 +26,7 @@ STEERS: dict[str, tuple[str, str, Any]] = {
 
 async def ring(visit: PageRequest) -> Response:
     """Render the ring's current state. The page refreshes while replicas move."""
-    ring_state = (await ask(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
+    ring_state = (await call_api(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
     places, devices = (
         ring_state["places"],
         {device["id"]: device for device in ring_state["devices"]},
@@ -61,7 +61,7 @@ def grouped(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str
 async def change(visit: PageRequest, message: str = "") -> Response:
     """Render the staged changes, their rebalance plan and forms to stage more."""
     body, planned = await asyncio.gather(
-        ask(visit, "GET", "/ring"), ask(visit, "GET", "/ring/plan")
+        call_api(visit, "GET", "/ring"), call_api(visit, "GET", "/ring/plan")
     )
     devices, desired_devices = body["ring"]["devices"], planned["wanted"]
     return await show(
@@ -82,7 +82,7 @@ async def change(visit: PageRequest, message: str = "") -> Response:
 async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) -> Response:
     """Stage a change and redirect to the plan, or show the error next to the form."""
     try:
-        await ask(visit, method, path, body)
+        await call_api(visit, method, path, body)
     except RingstackError as error:
         if error.code == "LogIn":
             raise
@@ -127,7 +127,7 @@ async def steer(visit: PageRequest) -> Response:
     action = visit.place["action"]
     if action == "apply":
         try:
-            await ask(visit, "POST", "/ring/apply", {"staged": visit.form.get("staged", [])})
+            await call_api(visit, "POST", "/ring/apply", {"staged": visit.form.get("staged", [])})
         except RingstackError as error:
             if error.code == "LogIn":
                 raise
@@ -135,5 +135,5 @@ async def steer(visit: PageRequest) -> Response:
         return login.led(f"{PREFIX}/ring")
     if action not in STEERS:
         raise Refused("BadAction", "There is no such action.")
-    await ask(visit, *STEERS[action])
+    await call_api(visit, *STEERS[action])
     return login.led(f"{PREFIX}/ring" if action != "forget" else f"{PREFIX}/ring/change")

@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 
 from core.errors import RingstackError
 from core.http.message import Response
-from dashboard.pages.admin.common import ask
+from dashboard.pages.admin.common import call_api
 from dashboard.render import show
 from dashboard.request_context import PageRequest
 
@@ -26,10 +26,10 @@ async def why(visit: PageRequest) -> Response:
     message = ""
     try:
         if server:
-            explanation = await ask(visit, "GET", f"/why/server/{quote(server, safe='')}")
+            explanation = await call_api(visit, "GET", f"/why/server/{quote(server, safe='')}")
         elif name:
             query = urlencode({"container": bucket, "name": name})
-            explanation = await ask(visit, "GET", f"/why/object?{query}")
+            explanation = await call_api(visit, "GET", f"/why/object?{query}")
         elif object_path:
             message = "Give a bucket and a name, with a slash between them."
     except RingstackError as error:

@@ -58,7 +58,7 @@ def described(url: str) -> tuple[str, str]:
     return (name if kind else file), kind
 
 
-async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     headers = PATCH if method == "PATCH" else None
     return raise_for_status(
         SERVICE, await visit.ask(method, TOP + path, body, headers=headers)
@@ -82,7 +82,7 @@ async def images(visit: PageRequest) -> Response:
     query = urlencode({name: value for name, value in params.items() if value})
     others = "visibility=public" if is_admin else "visibility=shared&member_status=pending"
     listing, more = await asyncio.gather(
-        _ask(visit, "GET", f"?{query}"), _ask(visit, "GET", f"?{others}&limit={ROWS_MAX}")
+        _call_api(visit, "GET", f"?{query}"), _call_api(visit, "GET", f"?{others}&limit={ROWS_MAX}")
     )
     strange = [image_info for image_info in more["images"] if image_info["owner"] != project_id]
     listed = listing["images"] + (strange if is_admin and not params["marker"] else [])
@@ -104,7 +104,7 @@ async def new_image(visit: PageRequest, message: str = "") -> Response:
     return await show(visit, "new-image.html", status, message=message, formats=FORMATS, form=form)
 
 
-async def make_image(visit: PageRequest) -> Response:
+async def create_image(visit: PageRequest) -> Response:
     """Create an image and import its data from a URL, if one is given.
 
     Otherwise the browser uploads the data next, through `take_file`.
@@ -121,10 +121,10 @@ async def make_image(visit: PageRequest) -> Response:
             "disk_format": kind,
             "container_format": "bare",
         }
-        image_id = (await _ask(visit, "POST", "", body))["id"]
+        image_id = (await _call_api(visit, "POST", "", body))["id"]
         if url:
             method = {"name": "web-download", "uri": url}
-            await _ask(visit, "POST", f"/{image_id}/import", {"method": method})
+            await _call_api(visit, "POST", f"/{image_id}/import", {"method": method})
     except RingstackError as error:
         if error.code == "LogIn":
             raise
@@ -145,12 +145,12 @@ async def take_file(visit: PageRequest) -> Response:
 async def image(visit: PageRequest, message: str = "") -> Response:
     """Render an image's import progress, or its users and members once it is ready."""
     image_id = quote(visit.place["image"], safe="")
-    image_info = await _ask(visit, "GET", f"/{image_id}")
+    image_info = await _call_api(visit, "GET", f"/{image_id}")
     state, tasks, members, users = state_of(image_info), [], [], {}
     if image_info["status"] in {"active", "deactivated"}:
         members, users = await asyncio.gather(_members(visit, image_info), _users(visit, image_id))
     else:
-        tasks = (await _ask(visit, "GET", f"/{image_id}/tasks"))["tasks"]
+        tasks = (await _call_api(visit, "GET", f"/{image_id}/tasks"))["tasks"]
     task_message = tasks[0]["message"] if tasks else ""
     copied = COPIED.fullmatch(task_message)
     return await show(
@@ -172,7 +172,7 @@ async def image(visit: PageRequest, message: str = "") -> Response:
 async def _members(visit: PageRequest, image_info: dict[str, Any]) -> list[dict[str, Any]]:
     if image_info["visibility"] != "shared":
         return []
-    members: list[dict[str, Any]] = (await _ask(visit, "GET", f"/{image_info['id']}/members"))[
+    members: list[dict[str, Any]] = (await _call_api(visit, "GET", f"/{image_info['id']}/members"))[
         "members"
     ]
     return members
@@ -199,21 +199,21 @@ async def act(visit: PageRequest) -> Response:
     try:
         if action == "share":
             member = await _project(visit, visit.field("project").strip())
-            await _ask(visit, "POST", f"/{image_id}/members", {"member": member})
+            await _call_api(visit, "POST", f"/{image_id}/members", {"member": member})
         elif action == "unshare":
             members = visit.form.get("member", [])
             await delete_each(
                 members,
-                lambda member_id: _ask(
+                lambda member_id: _call_api(
                     visit, "DELETE", f"/{image_id}/members/{quote(member_id, safe='')}"
                 ),
             )
         elif action == "accept":
             path = f"/{image_id}/members/{visit.session.project_id}"
-            await _ask(visit, "PUT", path, {"status": "accepted"})
+            await _call_api(visit, "PUT", path, {"status": "accepted"})
         elif action == "open":
             change = {"op": "replace", "path": "/visibility", "value": visit.field("visibility")}
-            await _ask(visit, "PATCH", f"/{image_id}", [change])
+            await _call_api(visit, "PATCH", f"/{image_id}", [change])
         else:
             raise NotFound("BadAction", "There is no such action.")
     except NotFound:
@@ -251,7 +251,7 @@ async def delete(visit: PageRequest) -> Response:
     if visit.field("sure") != "yes":
         items, hanging = [], {}
         for image_id in chosen:
-            image_info = await _ask(visit, "GET", f"/{quote(image_id, safe='')}")
+            image_info = await _call_api(visit, "GET", f"/{quote(image_id, safe='')}")
             items.append((image_info["id"], image_info["name"] or image_info["id"]))
             users = await _users(visit, image_info["id"])
             hanging[image_info["id"]] = [
@@ -263,6 +263,6 @@ async def delete(visit: PageRequest) -> Response:
             visit, "sure.html", kind="image", items=items, plural="images", hanging=hanging
         )
     await delete_each(
-        chosen, lambda selected_id: _ask(visit, "DELETE", f"/{quote(selected_id, safe='')}")
+        chosen, lambda selected_id: _call_api(visit, "DELETE", f"/{quote(selected_id, safe='')}")
     )
     return login.led(f"{PREFIX}/images")

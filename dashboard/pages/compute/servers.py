@@ -117,7 +117,7 @@ def leaving_of(visit: PageRequest) -> str:
     return visit.query.get("leaving", "") if waits else ""
 
 
-async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     return raise_for_status(
         SERVICE, await visit.ask(method, TOP + path, body, headers=VERSION)
     ).body
@@ -129,7 +129,7 @@ async def first_port(visit: PageRequest, server_id: str) -> str:
     The compute API is queried because a port's own device fields are set by the port's creator.
     """
     path = f"/servers/{quote(server_id, safe='')}/os-interface"
-    ports = (await _ask(visit, "GET", path))["interfaceAttachments"]
+    ports = (await _call_api(visit, "GET", path))["interfaceAttachments"]
     if not ports:
         raise Refused("NoPort", "The server has no network yet: try again in a moment.")
     return str(ports[0]["port_id"])
@@ -139,7 +139,7 @@ async def server_names(visit: PageRequest) -> dict[str, str]:
     """Return the names of up to 1,000 of the project's servers, by ID."""
     if not visit.session.offers("servers"):
         return {}
-    body = await _ask(visit, "GET", "/servers?limit=1000")
+    body = await _call_api(visit, "GET", "/servers?limit=1000")
     return {server_info["id"]: server_info["name"] for server_info in body["servers"]}
 
 
@@ -164,7 +164,7 @@ async def servers(visit: PageRequest) -> Response:
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
     listing, hostless = await asyncio.gather(
-        _ask(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(visit)
+        _call_api(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(visit)
     )
     rows = [
         (server_info, state_of(server_info), addresses_of(server_info)[:1])
@@ -184,8 +184,8 @@ async def new_server(visit: PageRequest, message: str = "") -> Response:
             visit, "new-server.html", 400 if message else 200, message=message, hostless=True
         )
     flavors, keys, networks, images = await asyncio.gather(
-        _ask(visit, "GET", "/flavors/detail"),
-        _ask(visit, "GET", "/os-keypairs"),
+        _call_api(visit, "GET", "/flavors/detail"),
+        _call_api(visit, "GET", "/os-keypairs"),
         visit.ask("GET", "/network/v2.0/networks"),
         _images(visit),
     )
@@ -247,7 +247,7 @@ async def _images(visit: PageRequest) -> list[dict[str, Any]]:
     return list({image["id"]: image for part in parts for image in part}.values())
 
 
-async def make_server(visit: PageRequest) -> Response:
+async def create_server(visit: PageRequest) -> Response:
     """Create a server, optionally with a new key pair and a floating IP.
 
     A rejection is shown next to the form. The private key of a generated pair is shown once.
@@ -267,17 +267,17 @@ async def make_server(visit: PageRequest) -> Response:
         if public_key or visit.field("key") == NEW_KEY:
             pair = {"name": visit.field("name"), "type": "ssh"}
             pair |= {"public_key": public_key} if public_key else {}
-            keypair_body = await _ask(visit, "POST", "/os-keypairs", {"keypair": pair})
+            keypair_body = await _call_api(visit, "POST", "/os-keypairs", {"keypair": pair})
             private_key = keypair_body["keypair"].get("private_key", "")
             own_pair = server_spec["key_name"] = pair["name"]
         elif visit.field("key"):
             server_spec["key_name"] = visit.field("key")
-        created = await _ask(visit, "POST", "/servers", {"server": server_spec})
+        created = await _call_api(visit, "POST", "/servers", {"server": server_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
         if own_pair:  # Delete the new key pair, or a retry would conflict with it.
-            await _ask(visit, "DELETE", f"/os-keypairs/{quote(own_pair, safe='')}")
+            await _call_api(visit, "DELETE", f"/os-keypairs/{quote(own_pair, safe='')}")
         return await new_server(visit, error.message)
     server_id = created["server"]["id"]
     if visit.field("outside"):
@@ -300,7 +300,7 @@ async def _last_words(visit: PageRequest, server_id: str) -> str:
     """Return the end of a server's console log, or the error message on failure."""
     body = {"os-getConsoleOutput": {"length": LINES}}
     try:
-        log = (await _ask(visit, "POST", f"/servers/{server_id}/action", body))["output"]
+        log = (await _call_api(visit, "POST", f"/servers/{server_id}/action", body))["output"]
     except RingstackError as error:
         log = error.message
     return CONTROLS.sub("", log[-LOG_CHARS:])
@@ -309,7 +309,7 @@ async def _last_words(visit: PageRequest, server_id: str) -> str:
 async def server(visit: PageRequest, private_key: str = "") -> Response:
     """Render a server's page. The console log appears only if ACTIVE or SHUTOFF."""
     server_id = quote(visit.place["server"], safe="")
-    server_info = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
+    server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
     log = (
         await _last_words(visit, server_id)
         if server_info["status"] in {"ACTIVE", "SHUTOFF"}
@@ -350,7 +350,7 @@ async def act(visit: PageRequest) -> Response:
     server_id, action = visit.place["server"], visit.place["action"]
     if action == "image":
         image_request = {"createImage": {"name": visit.field("name")}}
-        created = await _ask(
+        created = await _call_api(
             visit, "POST", f"/servers/{quote(server_id, safe='')}/action", image_request
         )
         return login.led(f"{PREFIX}/image/{created['image_id']}")
@@ -359,9 +359,11 @@ async def act(visit: PageRequest) -> Response:
     elif action == "attach":
         path = f"/servers/{quote(server_id, safe='')}/os-volume_attachments"
         body = {"volumeAttachment": {"volumeId": visit.field("volume")}}
-        await _ask(visit, "POST", path, body)
+        await _call_api(visit, "POST", path, body)
     elif action in ACTIONS:
-        await _ask(visit, "POST", f"/servers/{quote(server_id, safe='')}/action", ACTIONS[action])
+        await _call_api(
+            visit, "POST", f"/servers/{quote(server_id, safe='')}/action", ACTIONS[action]
+        )
     else:
         raise Refused("BadAction", "There is no such action.")
     return login.led(server_url(server_id))
@@ -370,7 +372,7 @@ async def act(visit: PageRequest) -> Response:
 async def _console_url(visit: PageRequest, protocol: str, kind: str) -> str:
     body = {"remote_console": {"protocol": protocol, "type": kind}}
     path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
-    return str((await _ask(visit, "POST", path, body))["remote_console"]["url"])
+    return str((await _call_api(visit, "POST", path, body))["remote_console"]["url"])
 
 
 async def screen(visit: PageRequest) -> Response:
@@ -381,7 +383,7 @@ async def screen(visit: PageRequest) -> Response:
 async def serial(visit: PageRequest) -> Response:
     """Render a serial console that starts with the end of the console log."""
     server_id = quote(visit.place["server"], safe="")
-    server_info = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
+    server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
     line = log = ""
     if server_info["status"] == "ACTIVE":
         line, log = await asyncio.gather(
@@ -402,12 +404,13 @@ async def delete(visit: PageRequest) -> Response:
         return login.led(f"{PREFIX}/servers")
     if visit.field("sure") != "yes":
         bodies = [
-            await _ask(visit, "GET", f"/servers/{quote(server_id, safe='')}")
+            await _call_api(visit, "GET", f"/servers/{quote(server_id, safe='')}")
             for server_id in chosen
         ]
         items = [(body["server"]["id"], body["server"]["name"]) for body in bodies]
         return await show(visit, "sure.html", kind="server", items=items, plural="servers")
     await delete_each(
-        chosen, lambda server_id: _ask(visit, "DELETE", f"/servers/{quote(server_id, safe='')}")
+        chosen,
+        lambda server_id: _call_api(visit, "DELETE", f"/servers/{quote(server_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/servers")

@@ -30,7 +30,7 @@ outputs:
 HOWS = ("replaced", "updated", "added", "deleted", "unchanged")
 
 
-async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Orchestration API and return the body, or raise RingstackError."""
     target = f"/orchestration/v1/{visit.session.project_id}{path}"
     return raise_for_status(SERVICE, await visit.ask(method, target, body)).body
@@ -42,7 +42,7 @@ def _path(name: str) -> str:
     return f"/stacks/{quoted_id}/{quoted_id}"
 
 
-def given_parameters(text: str) -> dict[str, str]:
+def parse_parameters(text: str) -> dict[str, str]:
     """Parse `name: value` or `name=value` lines; raise Refused for any other form."""
     parameters = {}
     for number, line in enumerate(text.splitlines(), 1):
@@ -58,7 +58,7 @@ async def stacks(visit: PageRequest) -> Response:
     """Render the project's stacks, 100 per page."""
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
-    rows = (await ask(visit, "GET", f"/stacks?{query}"))["stacks"]
+    rows = (await call_api(visit, "GET", f"/stacks?{query}"))["stacks"]
     return await show(
         visit,
         "stacks.html",
@@ -77,7 +77,7 @@ async def new_stack(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_stack(visit: PageRequest) -> Response:
+async def create_stack(visit: PageRequest) -> Response:
     """Create a stack from the submitted template, or show the validation error."""
     body: dict[str, Any] = {
         "stack_name": visit.field("name"),
@@ -85,8 +85,8 @@ async def make_stack(visit: PageRequest) -> Response:
         "disable_rollback": not visit.field("rollback"),
     }
     try:
-        body["parameters"] = given_parameters(visit.field("parameters"))
-        created = await ask(visit, "POST", "/stacks", body)
+        body["parameters"] = parse_parameters(visit.field("parameters"))
+        created = await call_api(visit, "POST", "/stacks", body)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -98,9 +98,9 @@ async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> R
     """Render a stack's outputs, resources and recent events."""
     path = _path(visit.place["stack"])
     body, resources, events = await asyncio.gather(
-        ask(visit, "GET", path),
-        ask(visit, "GET", f"{path}/resources"),
-        ask(visit, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
+        call_api(visit, "GET", path),
+        call_api(visit, "GET", f"{path}/resources"),
+        call_api(visit, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
     )
     stack_info = body["stack"]
     form_values = {name: visit.field(name) for name in ("template", "parameters")}
@@ -129,14 +129,14 @@ async def act(visit: PageRequest) -> Response:
     if visit.field("template"):
         body["template"] = visit.field("template")
     try:
-        body["parameters"] = given_parameters(visit.field("parameters"))
+        body["parameters"] = parse_parameters(visit.field("parameters"))
         if action == "preview":
-            preview = await ask(visit, "PATCH", f"{path}/preview", body)
+            preview = await call_api(visit, "PATCH", f"{path}/preview", body)
             return await stack(visit, changes=preview["resource_changes"])
         if action == "update":
-            await ask(visit, "PATCH", path, body)
+            await call_api(visit, "PATCH", path, body)
         elif action == "cancel":
-            await ask(visit, "POST", f"{path}/actions", {"cancel_update": None})
+            await call_api(visit, "POST", f"{path}/actions", {"cancel_update": None})
         else:
             raise Refused("NoAction", "there is no such action")
     except Refused as error:
@@ -151,9 +151,9 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get("stack", [])
     if chosen and visit.field("sure") != "yes":
         selected_stacks = [
-            (await ask(visit, "GET", _path(stack_id)))["stack"] for stack_id in chosen
+            (await call_api(visit, "GET", _path(stack_id)))["stack"] for stack_id in chosen
         ]
         items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
         return await show(visit, "sure.html", kind="stack", items=items, plural="stacks")
-    await delete_each(chosen, lambda stack_id: ask(visit, "DELETE", _path(stack_id)))
+    await delete_each(chosen, lambda stack_id: call_api(visit, "DELETE", _path(stack_id)))
     return login.led(f"{PREFIX}/stacks")

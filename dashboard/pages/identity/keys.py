@@ -31,7 +31,7 @@ def _after(visit: PageRequest, days: int) -> str:
     return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
 
 
-async def _own(visit: PageRequest) -> list[str]:
+async def _list_access_keys(visit: PageRequest) -> list[str]:
     """Return the user's access keys for the current project."""
     listed = raise_for_status(SERVICE, await visit.ask("GET", _top(visit))).body["credentials"]
     return [
@@ -51,7 +51,9 @@ async def keys(
 
     The secret of a newly created one is shown only once.
     """
-    rows, reply = await asyncio.gather(_own(visit), visit.ask("GET", _credentials(visit)))
+    rows, reply = await asyncio.gather(
+        _list_access_keys(visit), visit.ask("GET", _credentials(visit))
+    )
     credentials, own_id = raise_for_status(SERVICE, reply).body, visit.session.project_id
     project_credentials = [
         entry for entry in credentials["application_credentials"] if entry["project_id"] == own_id
@@ -73,7 +75,7 @@ async def keys(
     )
 
 
-async def make_key(visit: PageRequest) -> Response:
+async def create_key(visit: PageRequest) -> Response:
     """Create an S3 access key and show its secret."""
     reply = await visit.ask("POST", _top(visit), {"tenant_id": visit.session.project_id})
     return await keys(visit, raise_for_status(SERVICE, reply).body["credential"])
@@ -83,15 +85,15 @@ async def delete_key(visit: PageRequest) -> Response:
     """Delete access keys after a confirmation. Clients using them are then rejected."""
     names = [name for name in visit.form.get("key", []) if name.isalnum()]
     if names and visit.field("sure") != "yes":
-        return await _ask_delete(visit, names)
+        return await _confirm_delete(visit, names)
     for name in names:
         raise_for_status(SERVICE, await visit.ask("DELETE", f"{_top(visit)}/{name}"))
     return login.led(f"{PREFIX}/keys")
 
 
-async def _ask_delete(visit: PageRequest, names: list[str]) -> Response:
+async def _confirm_delete(visit: PageRequest, names: list[str]) -> Response:
     warning = f"Programs that use it are refused at once: {', '.join(names)}."
-    if not set(await _own(visit)) - set(names):
+    if not set(await _list_access_keys(visit)) - set(names):
         warning += f" You have no other key to {visit.session.project_name}."
         if visit.session.is_admin:
             warning += " For an administrator, ringstack env makes one when it is called again."
@@ -99,7 +101,7 @@ async def _ask_delete(visit: PageRequest, names: list[str]) -> Response:
     return await confirm(visit, title, warning, "Delete", f"{PREFIX}/keys")
 
 
-async def make_credential(visit: PageRequest) -> Response:
+async def create_credential(visit: PageRequest) -> Response:
     """Create an application credential with the selected roles and optional expiry."""
     days = LIVES_DAYS.get(visit.field("life"), 0)
     credential_spec: dict[str, Any] = {

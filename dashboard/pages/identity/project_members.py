@@ -121,11 +121,11 @@ async def add(visit: PageRequest) -> Response:
     new_login = None
     try:
         project = (await directory.ask("GET", f"/projects/{quote(project_id, safe='')}"))["project"]
-        role = await _named(directory, "role", visit.field("role"))
+        role = await _find_id(directory, "role", visit.field("role"))
         if visit.field("kind") == "group":
             if visit.field("password"):
                 raise Refused("UnusedPassword", "A group has no password. Clear that field.")
-            holder = await _named(directory, "group", visit.field("name"), project["domain_id"])
+            holder = await _find_id(directory, "group", visit.field("name"), project["domain_id"])
             await _grant(directory, project_id, "group", holder, role)
         else:
             new_login = await _add_person(directory, project, role)
@@ -150,7 +150,7 @@ async def _add_person(
     visit = directory.visit
     name, domain_id = visit.field("name").strip(), project["domain_id"]
     try:
-        holder = await _named(directory, "user", name, domain_id)
+        holder = await _find_id(directory, "user", name, domain_id)
     except NotFound:
         password = visit.field("password") or new_password(visit)
         user_spec = {
@@ -175,7 +175,7 @@ async def _add_person(
     return None
 
 
-async def _named(directory: Directory, kind: str, name: str, domain_id: str = "") -> str:
+async def _find_id(directory: Directory, kind: str, name: str, domain_id: str = "") -> str:
     """Return the ID of a user, group or role by name, or raise NotFound."""
     filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
     matches = (await directory.ask("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]

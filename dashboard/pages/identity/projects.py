@@ -276,7 +276,7 @@ async def projects(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_project(visit: PageRequest) -> Response:
+async def create_project(visit: PageRequest) -> Response:
     """Create a project and redirect to its members page."""
     project_spec = {"name": visit.field("name"), "description": visit.field("description")}
     project_spec["domain_id"] = visit.session.domain_id

@@ -67,7 +67,7 @@ def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, An
     ]
 
 
-async def make_provider(visit: PageRequest) -> Response:
+async def create_provider(visit: PageRequest) -> Response:
     """Create a provider with its protocol and mapping.
 
     If any step is rejected, the earlier ones are undone and the error is shown next to the form.
@@ -170,7 +170,7 @@ async def change_mapping(visit: PageRequest) -> Response:
     return await _changed(visit, await directory_of(visit), "mapping", "PATCH", path, body)
 
 
-async def make_mapping(visit: PageRequest) -> Response:
+async def create_mapping(visit: PageRequest) -> Response:
     """Create a starter mapping that names users by their `sub` claim."""
     name = visit.field("name").strip()
     body = {"mapping": {"rules": rules_of("sub", [], visit.session.domain_id)[:1]}}

@@ -61,7 +61,7 @@ def _by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(rows, key=lambda row: str(row["name"]).casefold())
 
 
-async def make_group(visit: PageRequest) -> Response:
+async def create_group(visit: PageRequest) -> Response:
     """Create a group in the current user's domain."""
     group_spec = {"name": visit.field("name"), "domain_id": visit.session.domain_id}
     return await _or_say(visit, "POST", "/groups", {"group": group_spec})

@@ -10,7 +10,7 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import first_port, server_names
-from dashboard.pages.network.networks import ask
+from dashboard.pages.network.networks import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
@@ -19,8 +19,8 @@ async def addresses(visit: PageRequest, message: str = "") -> Response:
     """Render the project's floating IPs and the form to allocate one."""
     project_id = visit.session.project_id
     listing, outside, servers = await asyncio.gather(
-        ask(visit, "GET", f"/floatingips?project_id={project_id}"),
-        ask(visit, "GET", "/networks?router:external=true"),
+        call_api(visit, "GET", f"/floatingips?project_id={project_id}"),
+        call_api(visit, "GET", "/networks?router:external=true"),
         server_names(visit),
     )
     rows = sorted(
@@ -40,7 +40,7 @@ async def addresses(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_address(visit: PageRequest) -> Response:
+async def create_address(visit: PageRequest) -> Response:
     """Allocate a floating IP, optionally associating it with a server."""
     floating_ip: dict[str, Any] = {"floating_network_id": visit.field("network")}
     return await _or_say(visit, "POST", "/floatingips", floating_ip)
@@ -58,7 +58,7 @@ async def _or_say(
     try:
         if visit.field("server"):
             floating_ip["port_id"] = await first_port(visit, visit.field("server"))
-        await ask(visit, method, path, {"floatingip": floating_ip})
+        await call_api(visit, method, path, {"floatingip": floating_ip})
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -71,7 +71,7 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get("address", [])
     if chosen and visit.field("sure") != "yes":
         bodies = [
-            await ask(visit, "GET", f"/floatingips/{quote(address_id, safe='')}")
+            await call_api(visit, "GET", f"/floatingips/{quote(address_id, safe='')}")
             for address_id in chosen
         ]
         items = [
@@ -80,6 +80,6 @@ async def delete(visit: PageRequest) -> Response:
         return await show(visit, "sure.html", kind="address", items=items, plural="addresses")
     await delete_each(
         chosen,
-        lambda address_id: ask(visit, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
+        lambda address_id: call_api(visit, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/addresses")

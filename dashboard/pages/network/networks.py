@@ -22,7 +22,7 @@ DRAWN_MAX = 300
 RANGES = ipaddress.ip_network("10.0.0.0/8")
 
 
-async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Networking API and return the body, or raise RingstackError."""
     return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
@@ -41,9 +41,9 @@ def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[st
 async def networks(visit: PageRequest, message: str = "") -> Response:
     """Render the usable networks with their subnets, and suggest a free CIDR."""
     listing, subnets, routers = await asyncio.gather(
-        ask(visit, "GET", "/networks"),
-        ask(visit, "GET", "/subnets"),
-        ask(visit, "GET", "/routers"),
+        call_api(visit, "GET", "/networks"),
+        call_api(visit, "GET", "/subnets"),
+        call_api(visit, "GET", "/routers"),
     )
     ranges: dict[str, list[str]] = {}
     for subnet in subnets["subnets"]:
@@ -73,9 +73,9 @@ async def drawing(visit: PageRequest) -> Response:
     """Render the project's network topology diagram."""
     project_id = visit.session.project_id
     listing, routers, ports, servers = await asyncio.gather(
-        ask(visit, "GET", "/networks"),
-        ask(visit, "GET", f"/routers?project_id={project_id}"),
-        ask(visit, "GET", f"/ports?project_id={project_id}"),
+        call_api(visit, "GET", "/networks"),
+        call_api(visit, "GET", f"/routers?project_id={project_id}"),
+        call_api(visit, "GET", f"/ports?project_id={project_id}"),
         server_names(visit),
     )
     usable_networks = usable(visit, listing["networks"])
@@ -105,7 +105,7 @@ def free_range(used_cidrs: list[str]) -> str:
     return f"{ipaddress.IPv4Address(free)}/24" if free < last else ""
 
 
-async def make_network(visit: PageRequest) -> Response:
+async def create_network(visit: PageRequest) -> Response:
     """Create a network with one subnet, optionally attached to a gateway router.
 
     If a step fails, the resources already created are deleted.
@@ -113,7 +113,7 @@ async def make_network(visit: PageRequest) -> Response:
     network_id = ""
     try:
         name = visit.field("name")
-        network_id = (await ask(visit, "POST", "/networks", {"network": {"name": name}}))[
+        network_id = (await call_api(visit, "POST", "/networks", {"network": {"name": name}}))[
             "network"
         ]["id"]
         subnet_spec = {
@@ -122,7 +122,9 @@ async def make_network(visit: PageRequest) -> Response:
             "cidr": visit.field("range"),
             "name": name,
         }
-        subnet = (await ask(visit, "POST", "/subnets", {"subnet": subnet_spec}))["subnet"]["id"]
+        subnet = (await call_api(visit, "POST", "/subnets", {"subnet": subnet_spec}))["subnet"][
+            "id"
+        ]
         if visit.field("way"):
             await _join(visit, name, subnet, visit.field("way"))
     except RingstackError as error:
@@ -144,10 +146,12 @@ async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None
     router_id = way
     if kind == "new":
         router_spec = {"name": name, "external_gateway_info": {"network_id": outside}}
-        router_id = (await ask(visit, "POST", "/routers", {"router": router_spec}))["router"]["id"]
+        router_id = (await call_api(visit, "POST", "/routers", {"router": router_spec}))["router"][
+            "id"
+        ]
     path = f"/routers/{quote(router_id, safe='')}/add_router_interface"
     try:
-        await ask(visit, "PUT", path, {"subnet_id": subnet_id})
+        await call_api(visit, "PUT", path, {"subnet_id": subnet_id})
     except RingstackError:
         if kind == "new":
             await visit.ask("DELETE", f"{TOP}/routers/{router_id}")
@@ -159,7 +163,7 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get("network", [])
     if chosen and visit.field("sure") != "yes":
         bodies = [
-            await ask(visit, "GET", f"/networks/{quote(network_id, safe='')}")
+            await call_api(visit, "GET", f"/networks/{quote(network_id, safe='')}")
             for network_id in chosen
         ]
         items = [(body["network"]["id"], body["network"]["name"]) for body in bodies]
@@ -178,11 +182,11 @@ async def delete(visit: PageRequest) -> Response:
 async def _ways_out(visit: PageRequest, network: str) -> list[dict[str, Any]]:
     """Return the router interface ports on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
-    return list((await ask(visit, "GET", query))["ports"])
+    return list((await call_api(visit, "GET", query))["ports"])
 
 
 async def _end(visit: PageRequest, network: str) -> None:
     for port in await _ways_out(visit, network):
         path = f"/routers/{port['device_id']}/remove_router_interface"
-        await ask(visit, "PUT", path, {"port_id": port["id"]})
-    await ask(visit, "DELETE", f"/networks/{network}")
+        await call_api(visit, "PUT", path, {"port_id": port["id"]})
+    await call_api(visit, "DELETE", f"/networks/{network}")

@@ -10,7 +10,7 @@ from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import server_names
-from dashboard.pages.network.networks import ask
+from dashboard.pages.network.networks import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
@@ -21,9 +21,9 @@ async def network(visit: PageRequest) -> Response:
     """Render a network's subnets and ports."""
     name = quote(visit.place["network"], safe="")
     body, subnets, ports, servers = await asyncio.gather(
-        ask(visit, "GET", f"/networks/{name}"),
-        ask(visit, "GET", f"/subnets?network_id={name}"),
-        ask(visit, "GET", f"/ports?network_id={name}"),
+        call_api(visit, "GET", f"/networks/{name}"),
+        call_api(visit, "GET", f"/subnets?network_id={name}"),
+        call_api(visit, "GET", f"/ports?network_id={name}"),
         server_names(visit),
     )
     return await show(
@@ -41,9 +41,9 @@ async def router(visit: PageRequest, message: str = "") -> Response:
     """Render a router's external gateway and attached subnets."""
     name = quote(visit.place["router"], safe="")
     body, ports, subnets = await asyncio.gather(
-        ask(visit, "GET", f"/routers/{name}"),
-        ask(visit, "GET", f"/ports?device_id={name}"),
-        ask(visit, "GET", "/subnets"),
+        call_api(visit, "GET", f"/routers/{name}"),
+        call_api(visit, "GET", f"/ports?device_id={name}"),
+        call_api(visit, "GET", "/subnets"),
     )
     subnets_by_id = {subnet["id"]: subnet for subnet in subnets["subnets"]}
     joined = [
@@ -75,18 +75,18 @@ async def act(visit: PageRequest) -> Response:
     action, name = visit.place["action"], quote(visit.place["router"], safe="")
 
     async def leave(port: str) -> Any:
-        return await ask(
+        return await call_api(
             visit, "PUT", f"/routers/{name}/remove_router_interface", {"port_id": port}
         )
 
     try:
         if action == "join":
             body = {"subnet_id": visit.field("subnet")}
-            await ask(visit, "PUT", f"/routers/{name}/add_router_interface", body)
+            await call_api(visit, "PUT", f"/routers/{name}/add_router_interface", body)
         elif action == "leave":
             await delete_each(visit.form.get("port", []), leave)
         elif action == "delete":
-            await ask(visit, "DELETE", f"/routers/{name}")
+            await call_api(visit, "DELETE", f"/routers/{name}")
             return login.led(f"{PREFIX}/networks/map")
         else:
             raise NotFound("BadAction", "There is no such action.")

@@ -11,7 +11,7 @@ from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import SERVICE, TOP, VERSION, server_names
-from dashboard.pages.network.networks import ask, list_page
+from dashboard.pages.network.networks import call_api, list_page
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
@@ -107,26 +107,26 @@ def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None
 async def groups(visit: PageRequest, message: str = "") -> Response:
     """Render the project's security groups with a summary of their ingress rules."""
     project_id = visit.session.project_id
-    project_groups = (await ask(visit, "GET", f"/security-groups?project_id={project_id}"))[
+    project_groups = (await call_api(visit, "GET", f"/security-groups?project_id={project_id}"))[
         "security_groups"
     ]
     names = {group_info["id"]: group_info["name"] for group_info in project_groups}
     page_groups, more = list_page(project_groups, visit.query.get("after", ""))
-    rows = [(group_info, _let_in(group_info, names)) for group_info in page_groups]
+    rows = [(group_info, _describe_ingress(group_info, names)) for group_info in page_groups]
     status = 400 if message else 200
     return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
 
 
-def _let_in(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
+def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     rules = [rule for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
     return sorted({f"{describe_rule(rule)} from {whence(rule, names)}" for rule in rules})
 
 
-async def make_group(visit: PageRequest) -> Response:
+async def create_group(visit: PageRequest) -> Response:
     """Create a security group with no ingress rules."""
     try:
         group_spec = {"name": visit.field("name"), "description": ""}
-        created = await ask(visit, "POST", "/security-groups", {"security_group": group_spec})
+        created = await call_api(visit, "POST", "/security-groups", {"security_group": group_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -138,8 +138,8 @@ async def group(visit: PageRequest, message: str = "") -> Response:
     """Render a security group's rules and servers."""
     name = quote(visit.place["group"], safe="")
     body, ports, servers = await asyncio.gather(
-        ask(visit, "GET", f"/security-groups/{name}"),
-        ask(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
+        call_api(visit, "GET", f"/security-groups/{name}"),
+        call_api(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
         server_names(visit),
     )
     group_info = body["security_group"]
@@ -171,7 +171,7 @@ async def act(visit: PageRequest) -> Response:
     action, name = visit.place["action"], quote(visit.place["group"], safe="")
 
     async def end(rule: str) -> Any:
-        return await ask(visit, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
+        return await call_api(visit, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
 
     async def change(server: str, verb: str) -> None:
         path = f"{TOP}/servers/{quote(server, safe='')}/action"
@@ -182,7 +182,7 @@ async def act(visit: PageRequest) -> Response:
         if action == "allow":
             form = {field_name: visit.field(field_name) for field_name in FIELDS}
             rule = rule_from_form(form, visit.place["group"])
-            await ask(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
+            await call_api(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
             await delete_each(visit.form.get("rule", []), end)
         elif action == "guard":
@@ -207,13 +207,13 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get("group", [])
     if chosen and visit.field("sure") != "yes":
         bodies = [
-            await ask(visit, "GET", f"/security-groups/{quote(group_id, safe='')}")
+            await call_api(visit, "GET", f"/security-groups/{quote(group_id, safe='')}")
             for group_id in chosen
         ]
         items = [(body["security_group"]["id"], body["security_group"]["name"]) for body in bodies]
         return await show(visit, "sure.html", kind="group", items=items, plural="security-groups")
     await delete_each(
         chosen,
-        lambda group_id: ask(visit, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
+        lambda group_id: call_api(visit, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/security-groups")

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.volumes import ROWS_MAX, ask
+from dashboard.pages.storage.volumes import ROWS_MAX, call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
@@ -20,7 +20,8 @@ async def backups(visit: PageRequest, message: str = "") -> Response:
     params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
     query = urlencode({name: value for name, value in params.items() if value})
     listing, volumes = await asyncio.gather(
-        ask(visit, "GET", f"/backups/detail?{query}"), ask(visit, "GET", "/volumes?limit=1000")
+        call_api(visit, "GET", f"/backups/detail?{query}"),
+        call_api(visit, "GET", "/volumes?limit=1000"),
     )
     rows = listing["backups"]
     return await show(
@@ -35,7 +36,7 @@ async def backups(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_backup(visit: PageRequest) -> Response:
+async def create_backup(visit: PageRequest) -> Response:
     """Create a full or incremental backup of a volume, even if it is in use."""
     backup_spec = {
         "volume_id": visit.field("volume"),
@@ -54,7 +55,7 @@ async def restore(visit: PageRequest) -> Response:
 
 async def _or_say(visit: PageRequest, path: str, body: dict[str, dict[str, object]]) -> Response:
     try:
-        await ask(visit, "POST", path, body)
+        await call_api(visit, "POST", path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -67,7 +68,8 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get("backup", [])
     if chosen and visit.field("sure") != "yes":
         bodies = [
-            await ask(visit, "GET", f"/backups/{quote(backup_id, safe='')}") for backup_id in chosen
+            await call_api(visit, "GET", f"/backups/{quote(backup_id, safe='')}")
+            for backup_id in chosen
         ]
         items = [
             (body["backup"]["id"], body["backup"]["name"] or body["backup"]["id"])
@@ -75,6 +77,6 @@ async def delete(visit: PageRequest) -> Response:
         ]
         return await show(visit, "sure.html", kind="backup", items=items, plural="backups")
     await delete_each(
-        chosen, lambda backup_id: ask(visit, "DELETE", f"/backups/{quote(backup_id, safe='')}")
+        chosen, lambda backup_id: call_api(visit, "DELETE", f"/backups/{quote(backup_id, safe='')}")
     )
     return login.led(f"{PREFIX}/backups")

@@ -147,7 +147,13 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
 
 async def change(visit: PageRequest) -> Response:
     """Handle a change to the policy, public access block or object ownership."""
-    actions = {"open": _open, "close": _close, "block": _block, "unblock": _unblock, "own": _own}
+    actions = {
+        "open": _open,
+        "close": _close,
+        "block": _block,
+        "unblock": _unblock,
+        "own": _set_object_ownership,
+    }
     name, bucket = visit.place["action"], await bucket_of(visit)
     if name == "policy":
         return await _save(visit, bucket)
@@ -239,7 +245,7 @@ async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
     return None
 
 
-async def _own(visit: PageRequest, bucket: Bucket) -> None:
+async def _set_object_ownership(visit: PageRequest, bucket: Bucket) -> None:
     """Enable or disable ACLs through the bucket's object ownership setting."""
     setting = "ObjectWriter" if visit.field("lists") else ENFORCED
     rule = element("Rule", element("ObjectOwnership", setting))

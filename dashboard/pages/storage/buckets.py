@@ -87,7 +87,7 @@ async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Resp
     )
 
 
-async def make_bucket(visit: PageRequest) -> Response:
+async def create_bucket(visit: PageRequest) -> Response:
     """Create a bucket with a globally visible name, or show the error by the form."""
     name = visit.field("name").strip()
     if NAME.fullmatch(name) is None:
@@ -198,7 +198,7 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
         raise NotFound("NoObject", f"{bucket} holds no object of this name.")
     facts = _facts(headers or {})
     if account is not None and headers is not None and versions.is_kept:
-        facts |= await _kept_by(visit, Bucket(visit, account, bucket), name)
+        facts |= await _lock_facts(visit, Bucket(visit, account, bucket), name)
     meta = "x-object-meta-"
     user_metadata = {
         key.removeprefix(meta): value
@@ -309,7 +309,7 @@ def _facts(headers: dict[str, str]) -> dict[str, str]:
     }
 
 
-async def _kept_by(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
+async def _lock_facts(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
     """Return the latest version's retention and legal hold for display.
 
     The result is empty if the object can only be read with its own encryption key.

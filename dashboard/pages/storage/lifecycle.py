@@ -69,7 +69,7 @@ async def change(visit: PageRequest) -> Response:
             form = {name: visit.field(name).strip() for name in FIELDS}
             rules.append(new_rule(form))
             if form["days"] and visit.field("sure") != "yes":
-                return await _ask(visit, bucket.name, form)
+                return await _confirm_expiration(visit, bucket.name, form)
             await bucket.configure("lifecycle", element("LifecycleConfiguration", *rules))
         except Refused as error:
             if error.code == "LogIn":
@@ -85,7 +85,7 @@ async def change(visit: PageRequest) -> Response:
     return login.led(f"{bucket_url(bucket.name)}/lifecycle")
 
 
-async def _ask(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
+async def _confirm_expiration(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
     """Confirm an expiration rule, showing how many objects it may delete."""
     below, days = form["below"], _days(form["days"])
     return await confirm(

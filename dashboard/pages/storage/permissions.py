@@ -161,8 +161,10 @@ def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[s
     but_who, but_what, but_where = (
         f"Not{name}" in statement for name in ("Principal", "Action", "Resource")
     )
-    principals = _who(statement["NotPrincipal" if but_who else "Principal"], projects)
-    actions = _what(_texts(statement["NotAction" if but_what else "Action"]))
+    principals = _describe_principal(
+        statement["NotPrincipal" if but_who else "Principal"], projects
+    )
+    actions = _describe_actions(_texts(statement["NotAction" if but_what else "Action"]))
     where = _where(_texts(statement["NotResource" if but_where else "Resource"]), bucket)
     return Line(
         f"Everybody but {principals}" if but_who else principals,
@@ -174,7 +176,7 @@ def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[s
     )
 
 
-def _who(principal: Any, projects: Mapping[str, str]) -> str:
+def _describe_principal(principal: Any, projects: Mapping[str, str]) -> str:
     if principal == "*":
         return EVERYBODY
     labels = [
@@ -199,7 +201,7 @@ def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
     return f"{person} of {name}" if person else name
 
 
-def _what(actions: Sequence[str]) -> str:
+def _describe_actions(actions: Sequence[str]) -> str:
     canonical_actions = {_KNOWN.get(action_name.lower(), action_name) for action_name in actions}
     if "s3:*" in canonical_actions:
         return _WORDS["s3:*"]
@@ -213,10 +215,10 @@ def _where(resources: Sequence[str], bucket: str) -> str:
     paths = [resource.removeprefix(ARN) for resource in resources]
     if {f"{bucket}/*", f"{bucket}*", "*"} & set(paths):
         return "anything here"
-    return ", ".join(_place(path, bucket) for path in paths)
+    return ", ".join(_describe_path(path, bucket) for path in paths)
 
 
-def _place(path: str, bucket: str) -> str:
+def _describe_path(path: str, bucket: str) -> str:
     if path == bucket:
         return "the bucket itself"
     below = path.removeprefix(f"{bucket}/")

@@ -158,7 +158,7 @@ class Bucket:
         request_headers = {"Host": HOST, **(headers or {})}
         reply = await site.objects.call(method, target, body, headers=request_headers)
         if reply.status >= 300:
-            raise noted(_refusal(reply), reply.headers)
+            raise noted(_error_from_reply(reply), reply.headers)
         return reply
 
     async def claim(self) -> None:
@@ -194,7 +194,7 @@ async def bucket_of(visit: PageRequest) -> Bucket:
     return Bucket(visit, await account_of(visit), visit.place["bucket"])
 
 
-def _refusal(reply: Reply) -> RingstackError:
+def _error_from_reply(reply: Reply) -> RingstackError:
     """Convert an error response to an exception. HEAD responses have no error body."""
     error_document = parse(reply.body) if reply.body.startswith(b"<?xml") else Element("Error")
     code = error_document.at("Code") or str(reply.status)

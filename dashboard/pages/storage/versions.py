@@ -64,7 +64,7 @@ async def change(visit: PageRequest) -> Response:
     elif action == "purge":
         marks = visit.names("mark")
         if marks and visit.field("sure") != "yes":
-            return await _ask_purge(visit, [marker.partition(" ")[2] for marker in marks])
+            return await _confirm_purge(visit, [marker.partition(" ")[2] for marker in marks])
         await delete_each(marks, lambda mark: _purge(bucket, mark))
     else:
         raise NotFound("NoPage", "There is no such action.")
@@ -81,7 +81,7 @@ async def _undelete(bucket: Bucket, marks: list[str]) -> None:
     await delete_each(marks, remove)
 
 
-async def _ask_purge(visit: PageRequest, names: list[str]) -> Response:
+async def _confirm_purge(visit: PageRequest, names: list[str]) -> Response:
     more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return await confirm(
         visit,

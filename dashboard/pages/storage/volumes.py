@@ -33,7 +33,7 @@ PASSING = {
 }
 
 
-async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Block Storage API and return the body, or raise RingstackError."""
     target = f"/volume/v3/{visit.session.project_id}{path}"
     return raise_for_status(SERVICE, await visit.ask(method, target, body, headers=VERSION)).body
@@ -44,8 +44,8 @@ async def volumes(visit: PageRequest, message: str = "") -> Response:
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
     listing, snapshots, servers = await asyncio.gather(
-        ask(visit, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
-        ask(visit, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
+        call_api(visit, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
+        call_api(visit, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
         server_names(visit),
     )
     rows = listing["volumes"]
@@ -63,12 +63,12 @@ async def volumes(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_volume(visit: PageRequest) -> Response:
+async def create_volume(visit: PageRequest) -> Response:
     """Create an empty volume, or one from a snapshot with its size and default name."""
     size, snapshot = visit.field("size"), visit.field("snapshot")
     volume_spec: dict[str, Any] = {"name": visit.field("name")}
     if snapshot:
-        snapshot_body = await ask(visit, "GET", f"/snapshots/{quote(snapshot, safe='')}")
+        snapshot_body = await call_api(visit, "GET", f"/snapshots/{quote(snapshot, safe='')}")
         volume_spec = {
             "name": volume_spec["name"] or snapshot_body["snapshot"]["name"],
             "snapshot_id": snapshot,
@@ -76,7 +76,7 @@ async def make_volume(visit: PageRequest) -> Response:
     else:
         volume_spec["size"] = int(size) if is_number(size) else size
     try:
-        await ask(visit, "POST", "/volumes", {"volume": volume_spec})
+        await call_api(visit, "POST", "/volumes", {"volume": volume_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -125,9 +125,9 @@ async def volume(visit: PageRequest, message: str = "") -> Response:
     """Render a volume's attachments, snapshots and point-in-time recovery form."""
     name = quote(visit.place["volume"], safe="")
     body, snapshots, types, servers = await asyncio.gather(
-        ask(visit, "GET", f"/volumes/{name}"),
-        ask(visit, "GET", f"/snapshots/detail?volume_id={name}&limit={ROWS_MAX}"),
-        ask(visit, "GET", "/types"),
+        call_api(visit, "GET", f"/volumes/{name}"),
+        call_api(visit, "GET", f"/snapshots/detail?volume_id={name}&limit={ROWS_MAX}"),
+        call_api(visit, "GET", "/types"),
         server_names(visit),
     )
     volume_info = body["volume"]
@@ -179,7 +179,7 @@ async def _done(visit: PageRequest) -> str:
         back = login.safe_redirect_target(visit.field("back") or volume_url)
         return back if action == "attach" else f"{back}?{detaching(visit, visit.place['volume'])}"
     if action == "then":
-        await ask(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
+        await call_api(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
         return f"{PREFIX}/volumes"
     size, label = visit.field("size"), visit.field("name")
     bodies: dict[str, tuple[str, Any]] = {
@@ -193,7 +193,7 @@ async def _done(visit: PageRequest) -> str:
     if action not in bodies:
         raise Refused("BadAction", "There is no such action.")
     path = "/snapshots" if action == "snapshot" else f"/volumes/{name}/action"
-    await ask(visit, "POST", path, dict([bodies[action]]))
+    await call_api(visit, "POST", path, dict([bodies[action]]))
     return volume_url
 
 
@@ -230,12 +230,13 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
         bodies = [
-            await ask(visit, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
+            await call_api(visit, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
             for selected_id in chosen
         ]
         items = [(body[kind]["id"], body[kind]["name"] or body[kind]["id"]) for body in bodies]
         return await show(visit, "sure.html", kind=kind, items=items, plural="volumes")
     await delete_each(
-        chosen, lambda selected_id: ask(visit, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}")
+        chosen,
+        lambda selected_id: call_api(visit, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
     )
     return login.led(f"{PREFIX}/volumes")

@@ -38,7 +38,7 @@ async def website(visit: PageRequest, message: str = "", about: str = "") -> Res
         index=form("index") or (site.at("IndexDocument", "Suffix") if site else ""),
         error=form("error") or (site.at("ErrorDocument", "Key") if site else ""),
         redirects=_redirects(site) if site else "",
-        rules=[_told(rule) for rule in cors.all("CORSRule")] if cors else [],
+        rules=[_describe_cors_rule(rule) for rule in cors.all("CORSRule")] if cors else [],
         origin=form("origin"),
         message=message,
         about=about,
@@ -86,7 +86,7 @@ def _redirects(site: Element) -> str:
     )
 
 
-def _told(rule: Element) -> tuple[str, str]:
+def _describe_cors_rule(rule: Element) -> tuple[str, str]:
     """Return a CORS rule's allowed origins and methods for display."""
     origins = ", ".join(origin.text for origin in rule.all("AllowedOrigin"))
     return "any site" if origins == "*" else origins, ", ".join(
@@ -149,5 +149,5 @@ async def _forbid(visit: PageRequest) -> None:
     bucket = await bucket_of(visit)
     cors, ended = await bucket.configuration("cors"), set(visit.names("rule"))
     existing_rules = cors.all("CORSRule") if cors else []
-    left = [rule for rule in existing_rules if " may ".join(_told(rule)) not in ended]
+    left = [rule for rule in existing_rules if " may ".join(_describe_cors_rule(rule)) not in ended]
     await bucket.configure("cors", element("CORSConfiguration", *left) if left else None)

@@ -28,7 +28,7 @@ SIGNS = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
 WORDS = {"ok": "Fine", "alarm": "Alarm", "insufficient data": "Not known"}
 
 
-async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
@@ -63,7 +63,7 @@ async def alarms(visit: PageRequest, message: str = "") -> Response:
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
     rows, names = await asyncio.gather(
-        _ask(visit, "GET", f"/alarms?{query}"), servers.server_names(visit)
+        _call_api(visit, "GET", f"/alarms?{query}"), servers.server_names(visit)
     )
     form_values = {name: visit.field(name) or visit.query.get(name, "") for name in FIELDS}
     return await show(
@@ -82,10 +82,10 @@ async def alarms(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def make_alarm(visit: PageRequest) -> Response:
+async def create_alarm(visit: PageRequest) -> Response:
     """Create a threshold alarm on a server's metric."""
     try:
-        await _ask(
+        await _call_api(
             visit, "POST", "/alarms", alarm_from_form({name: visit.field(name) for name in FIELDS})
         )
     except Refused as error:
@@ -113,7 +113,8 @@ async def alarm(visit: PageRequest) -> Response:
     """Render an alarm's rule, state and history."""
     path = _path(visit.place["alarm"])
     alarm_info, history = await asyncio.gather(
-        _ask(visit, "GET", path), _ask(visit, "GET", f"{path}/history?limit={HISTORY_MAX}")
+        _call_api(visit, "GET", path),
+        _call_api(visit, "GET", f"{path}/history?limit={HISTORY_MAX}"),
     )
     return await show(
         visit,
@@ -132,8 +133,8 @@ async def delete(visit: PageRequest) -> Response:
     """Delete the selected alarms after a confirmation."""
     chosen = visit.form.get("alarm", [])
     if chosen and visit.field("sure") != "yes":
-        selected_alarms = [await _ask(visit, "GET", _path(alarm_id)) for alarm_id in chosen]
+        selected_alarms = [await _call_api(visit, "GET", _path(alarm_id)) for alarm_id in chosen]
         items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
         return await show(visit, "sure.html", kind="alarm", items=items, plural="alarms")
-    await delete_each(chosen, lambda alarm_id: _ask(visit, "DELETE", _path(alarm_id)))
+    await delete_each(chosen, lambda alarm_id: _call_api(visit, "DELETE", _path(alarm_id)))
     return login.led(f"{PREFIX}/alarms")

@@ -211,7 +211,7 @@ async def server(visit: PageRequest) -> Response:
 async def volume(visit: PageRequest) -> Response:
     """Render a volume's charts for the last hour, day, week or month."""
     name, time = quote(visit.place["volume"], safe=""), _time(visit)
-    volume_info = (await volumes.ask(visit, "GET", f"/volumes/{name}"))["volume"]
+    volume_info = (await volumes.call_api(visit, "GET", f"/volumes/{name}"))["volume"]
     lines = await _lines(visit, volume_expression(volume_info, time.step_s), time)
     return await show(
         visit, "volume-measurements.html", volume=volume_info, **drawn(OF_VOLUMES, lines, time)

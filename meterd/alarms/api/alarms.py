@@ -13,7 +13,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms import action, alarms
-from meterd.alarms.api.view import asker, check_rights, limited, told
+from meterd.alarms.api.view import asker, check_rights, limited, redact_secrets
 from meterd.alarms.definition import STATES, alarm
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.page import page
@@ -24,7 +24,7 @@ from meterd.alarms.query import (
     OTHER_NAMES,
     Condition,
     QueryFilter,
-    asked,
+    parse_filters,
     sorts,
 )
 from meterd.alarms.statistics import check_rule
@@ -79,7 +79,7 @@ class Alarms:
         """List the project's matching alarms. Administrators can request all projects."""
         project = call.identity.project_id
         call.allow(of={"project_id": project})
-        conditions, project_id = self._conditions(call, asked(call.query))
+        conditions, project_id = self._conditions(call, parse_filters(call.query))
         if project_id is not None:
             conditions.append(alarms.TABLE.c.project_id == project_id)
         order = sorts(call.query, ALARM_FIELDS)
@@ -87,7 +87,9 @@ class Alarms:
             alarm_rows = await page(
                 db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call)
             )
-        return [told(call, row["project_id"], alarms.shown(row)) for row in alarm_rows]
+        return [
+            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in alarm_rows
+        ]
 
     def _conditions(
         self, call: ApiRequest, filters: list[QueryFilter]
@@ -141,13 +143,13 @@ class Alarms:
         async with self._database.write() as db:
             row = await alarms.create(db, self._service, definition, actor)
         where = (("Location", call.url("v2", "alarms", row["id"])),)
-        return ApiResponse(alarms.shown(row), headers=where)
+        return ApiResponse(alarms.render_alarm(row), headers=where)
 
     async def show(self, call: ApiRequest) -> Row:
         """Return one alarm."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        body: Row = told(call, row["project_id"], alarms.shown(row))
+        body: Row = redact_secrets(call, row["project_id"], alarms.render_alarm(row))
         return body
 
     async def replace(self, call: ApiRequest) -> Row:
@@ -165,7 +167,9 @@ class Alarms:
             row = await self._one(db, call)
             if definition["project_id"] != row["project_id"]:
                 await alarms.check_quota(db, definition)
-            return alarms.shown(await alarms.replace(db, self._service, row, definition, actor))
+            return alarms.render_alarm(
+                await alarms.replace(db, self._service, row, definition, actor)
+            )
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an alarm with its history and pending notifications."""
@@ -196,12 +200,15 @@ class Alarms:
         order = sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
             row = await self._one(db, call)
-            conditions = [alarms.CHANGES.c.alarm_id == row["id"], *_changes(asked(call.query))]
+            conditions = [
+                alarms.CHANGES.c.alarm_id == row["id"],
+                *_changes(parse_filters(call.query)),
+            ]
             change_rows = await page(
                 db, alarms.CHANGES, conditions, order, CHANGE_FIELDS, **_paging(call)
             )
-        body: list[Row] = told(
-            call, row["project_id"], [alarms.shown_change(change) for change in change_rows]
+        body: list[Row] = redact_secrets(
+            call, row["project_id"], [alarms.render_change(change) for change in change_rows]
         )
         return body
 

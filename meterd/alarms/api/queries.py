@@ -12,7 +12,7 @@ from core.api.route import Route
 from core.api.schema import any_object
 from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.api.view import limited, told
+from meterd.alarms.api.view import limited, redact_secrets
 from meterd.alarms.attribute import Attribute, integer, parse_attributes, text
 from meterd.alarms.page import ROWS_MAX, page
 from meterd.alarms.query import ALARM_MORE, CHANGE_FIELDS, Field, filtered, order, read_json
@@ -57,9 +57,14 @@ class Queries:
     async def alarms(self, call: ApiRequest) -> list[Any]:
         """List the alarms that match the query."""
         alarm_rows = await self._found(call, alarms.TABLE, ALARM_MORE, "project_id")
-        return [told(call, row["project_id"], alarms.shown(row)) for row in alarm_rows]
+        return [
+            redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in alarm_rows
+        ]
 
     async def history(self, call: ApiRequest) -> list[Any]:
         """List the history entries that match the query."""
         change_rows = await self._found(call, alarms.CHANGES, CHANGE_FIELDS, "on_behalf_of")
-        return [told(call, row["on_behalf_of"], alarms.shown_change(row)) for row in change_rows]
+        return [
+            redact_secrets(call, row["on_behalf_of"], alarms.render_change(row))
+            for row in change_rows
+        ]

@@ -9,7 +9,7 @@ from core.api.schema import INTEGER_MAX, any_object
 from core.sql import rows
 from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.attribute import Attribute, choice, integer, parse_attributes, several, text
+from meterd.alarms.attribute import Attribute, choice, integer, list_of, parse_attributes, text
 from meterd.service import Service
 
 TOP = "/v2/quotas"
@@ -19,7 +19,7 @@ LIMIT = {
 }
 GIVEN = {
     "project_id": Attribute(text(64, 1)),
-    "quotas": Attribute(several(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
+    "quotas": Attribute(list_of(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
 }
 
 
@@ -42,7 +42,7 @@ class Quotas:
         project_id = call.query.get("project_id") or call.identity.project_id
         call.allow(of={"project_id": project_id})
         async with self._database.read() as db:
-            return _shown(project_id, await alarms.alarms_max(db, project_id))
+            return _render_quota(project_id, await alarms.alarms_max(db, project_id))
 
     async def replace(self, call: ApiRequest) -> Row:
         """Set a project's quota."""
@@ -55,7 +55,7 @@ class Quotas:
         async with self._database.write() as db:
             await rows.delete(db, alarms.QUOTAS, of_project)
             await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": most})
-        return _shown(project_id, most)
+        return _render_quota(project_id, most)
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset a project's quota to the default."""
@@ -65,5 +65,5 @@ class Quotas:
             await rows.delete(db, alarms.QUOTAS, of_project)
 
 
-def _shown(project_id: str, most: int) -> Row:
+def _render_quota(project_id: str, most: int) -> Row:
     return {"project_id": project_id, "quotas": [{"resource": "alarms", "limit": most}]}

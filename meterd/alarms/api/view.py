@@ -37,11 +37,11 @@ def check_rights(call: ApiRequest) -> None:
 
 def limited(call: ApiRequest) -> str | None:
     """Return the project that the caller is limited to, or None for an administrator."""
-    return None if call.may(ALL) else call.identity.project_id
+    return None if call.is_allowed(ALL) else call.identity.project_id
 
 
-def told(call: ApiRequest, project_id: str, value: Any) -> Any:
+def redact_secrets(call: ApiRequest, project_id: str, value: Any) -> Any:
     """Mask signal secrets unless the caller may change the project's alarms."""
-    if call.may("telemetry:change_alarm", {"project_id": project_id}):
+    if call.is_allowed("telemetry:change_alarm", {"project_id": project_id}):
         return value
     return msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))

@@ -38,12 +38,12 @@ def codes(site: ComputeHarness) -> list[str]:
     return sorted(difference.code for difference in result.differences)
 
 
-def mend(site: ComputeHarness, *remove: str) -> RepairResult:
+def repair(site: ComputeHarness, *remove: str) -> RepairResult:
     """Repair all detected differences and run the resulting jobs."""
     checker = checker_of(site)
     request = RepairRequest(site.run(checker.look()).differences, remove)
-    done: RepairResult = site.run(checker.mend(request))
-    site.settle()
+    done: RepairResult = site.run(checker.repair(request))
+    site.run_until_idle()
     assert not done.failed
     return done
 
@@ -59,11 +59,11 @@ def furnished(site: ComputeHarness) -> str:
     volume = site.volumes.add(size_gb=3)
     body = {"volumeAttachment": {"volumeId": volume.id}}
     assert site.call("POST", f"/servers/{name}/os-volume_attachments", body).status == 200
-    site.settle()
+    site.run_until_idle()
     site.volumes.do(
         lambda db: site.volumes.api.snapshot_create(db, site.volumes.demo, volume.id, "s")
     )
-    site.settle()
+    site.run_until_idle()
     return str(name)
 
 
@@ -93,9 +93,9 @@ def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness
         "port-of-deleted-server",
         "room-counted-wrongly",
     }
-    mend(site)
+    repair(site)
     assert codes(site) == []
-    assert site.volumes.held[volume.id].status == "available"
+    assert site.volumes.all_volumes[volume.id].status == "available"
     assert site.networks.ports[port.id].device_id == ""
     assert site.status(name) == "ACTIVE"
 
@@ -112,9 +112,9 @@ def test_unknown_data_and_guests_are_removed_only_by_id(site: ComputeHarness) ->
     host.machines["stranger"] = host.machines[name]
     expected = ["image-left-over", "machine-unknown", "volume-left-over"]
     assert codes(site) == expected
-    assert mend(site).mended == ()
+    assert repair(site).mended == ()
     assert codes(site) == expected
-    assert len(mend(site, "lost", "image-lost", "stranger").mended) == 3
+    assert len(repair(site, "lost", "image-lost", "stranger").mended) == 3
     assert codes(site) == []
     assert list(host.machines) == [name]
     assert host.machines[name].power == RUNNING
@@ -125,9 +125,9 @@ def test_lost_data_is_reported_but_not_repaired(site: ComputeHarness) -> None:
     volume = site.volumes.add()
     site.run(site.volumes.engine.delete(volume.id))
     assert codes(site) == ["volume-without-data"]
-    assert mend(site).mended == ()
-    assert volume.id in site.volumes.held
-    assert IMAGE in site.images.held
+    assert repair(site).mended == ()
+    assert volume.id in site.volumes.all_volumes
+    assert IMAGE in site.images.all_images
 
 
 @pytest.mark.parametrize(("node", "status"), [("", 200), ("node2", 403), (None, 403)])

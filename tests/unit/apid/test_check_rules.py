@@ -94,7 +94,7 @@ def job(kind: str, subject: str, **columns: Any) -> dict[str, Any]:
     return {"id": "J", "kind": kind, "subject_id": subject, "parameters": {}, **times, **columns}
 
 
-def found(tables: Tables) -> list[Difference]:
+def differences_in(tables: Tables) -> list[Difference]:
     """Return the differences for the given rows, treating omitted columns as empty."""
     facts = {}
     for table, columns in (COLUMNS | SEEN).items():
@@ -352,13 +352,13 @@ def edited(edits: Edits) -> Tables:
 
 def test_healthy_cloud_has_no_differences() -> None:
     """Free ports, queued images, and unmanaged or operator-owned volumes are all valid."""
-    assert found(SOUND) == []
+    assert differences_in(SOUND) == []
 
 
 @pytest.mark.parametrize(("code", "edits", "text"), CASES)
 def test_each_difference_is_reported_exactly_once(code: str, edits: Edits, text: str) -> None:
     """Each inconsistency yields a single sentence that names both sides."""
-    (difference,) = found(edited(edits))
+    (difference,) = differences_in(edited(edits))
     assert difference.code == code
     assert text in difference.text
     assert "None" not in difference.text
@@ -372,12 +372,15 @@ def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
 def test_resource_with_a_pending_job_is_not_a_difference() -> None:
     """The job may name it as subject or parameter, but an overdue job does not count."""
     stuck = edited({("block_volume", 1): {"status": "extending"}})
-    assert found(stuck | {"block_work": [job("volume.extend", "W")]}) == []
+    assert differences_in(stuck | {"block_work": [job("volume.extend", "W")]}) == []
     assert (
-        found(stuck | {"compute_work": [job("disk.grow", "S", parameters={"volume": "W"})]}) == []
+        differences_in(
+            stuck | {"compute_work": [job("disk.grow", "S", parameters={"volume": "W"})]}
+        )
+        == []
     )
     late = job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)
-    assert {difference.code for difference in found(stuck | {"block_work": [late]})} == {
+    assert {difference.code for difference in differences_in(stuck | {"block_work": [late]})} == {
         "volume-stuck",
         "job-overdue",
     }
@@ -385,7 +388,7 @@ def test_resource_with_a_pending_job_is_not_a_difference() -> None:
 
 def test_difference_that_changes_between_checks_is_transient() -> None:
     """Only a difference that is identical in both checks is reported."""
-    first = found(edited({("block_volume", 1): {"status": "extending"}}))
-    second = found(edited({("block_volume", 1): {"status": "deleting"}}))
+    first = differences_in(edited({("block_volume", 1): {"status": "extending"}}))
+    second = differences_in(edited({("block_volume", 1): {"status": "deleting"}}))
     assert lasting(first, second) == []
     assert lasting(first, first) == first

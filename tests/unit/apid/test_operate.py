@@ -186,7 +186,7 @@ def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> N
     async def work(site: OperateSite) -> None:
         store = site.service.store
         store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
-        stand = await RebalanceMonitor(store, site.cluster).stand(
+        stand = await RebalanceMonitor(store, site.cluster).progress(
             {device_id: Table({}, {}) for device_id in (0, 1, 3)}
         )
         assert stand is not None

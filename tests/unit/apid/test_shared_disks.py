@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from apid.operate.shared_disks import describe_shared_disks, shared_disk_warning
-from tests.unit.noded.cluster import make_keeper
+from tests.unit.noded.cluster import create_primary
 
 
 def test_default_devices_share_a_file_system(tmp_path: Path) -> None:
-    installation = make_keeper(tmp_path / "cloud")
+    installation = create_primary(tmp_path / "cloud")
     for name in ("d0", "d1", "d2"):
         (installation.devices / name).mkdir(parents=True)
     assert "one disk failure loses all data" in shared_disk_warning(installation)

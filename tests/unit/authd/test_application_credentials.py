@@ -16,7 +16,7 @@ def demo_id(site: IdentityHarness) -> str:
     return str(site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"])
 
 
-def make(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
+def create_application_credential(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
     """Request an application credential for the demo user."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     return site.demo("POST", path, {"application_credential": {"name": name, **attributes}})
@@ -31,7 +31,7 @@ def login(site: IdentityHarness, credential: dict[str, Any]) -> Reply:
 
 def test_credential_is_created_and_can_log_in(site: IdentityHarness) -> None:
     """It has all or some of its user's roles, and its secret is shown only once."""
-    created = make(site, "all").body["application_credential"]
+    created = create_application_credential(site, "all").body["application_credential"]
     token = login(site, created).body["token"]
     assert token["project"]["name"] == "demo"
     assert [role["name"] for role in token["roles"]] == ["member", "reader"]
@@ -39,11 +39,13 @@ def test_credential_is_created_and_can_log_in(site: IdentityHarness) -> None:
     assert (
         "secret" not in site.demo("GET", f"{path}/{created['id']}").body["application_credential"]
     )
-    less = make(site, "less", roles=[{"name": "reader"}]).body["application_credential"]
+    less = create_application_credential(site, "less", roles=[{"name": "reader"}]).body[
+        "application_credential"
+    ]
     assert [role["name"] for role in login(site, less).body["token"]["roles"]] == ["reader"]
     matches = site.demo("GET", f"{path}?name=less").body["application_credentials"]
     assert [match["id"] for match in matches] == [less["id"]]
-    assert make(site, "less").status == 409
+    assert create_application_credential(site, "less").status == 409
     assert site.demo("DELETE", f"{path}/{less['id']}").status == 204
     assert login(site, less).status == 401
 
@@ -62,8 +64,8 @@ def test_excess_roles_and_invalid_requests_are_rejected(site: IdentityHarness) -
         {"access_rules": [{"path": "/x"}]},
         {"unknown": 1},
     ):
-        assert make(site, "bad", **attributes).status == 400, attributes
-    assert make(site, "x" * 256).status == 400
+        assert create_application_credential(site, "bad", **attributes).status == 400, attributes
+    assert create_application_credential(site, "x" * 256).status == 400
     admin = site.admin("GET", "/v3/users?name=admin").body["users"][0]["id"]
     other = f"/v3/users/{admin}/application_credentials"
     body = {"application_credential": {"name": "theirs"}}
@@ -78,11 +80,13 @@ def test_restricted_credential_cannot_create_others(site: IdentityHarness) -> No
     """An unrestricted credential can, but with no more roles than its own."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     body = {"application_credential": {"name": "child"}}
-    restricted = make(site, "restricted").body["application_credential"]
+    restricted = create_application_credential(site, "restricted").body["application_credential"]
     token = login(site, restricted).headers["x-subject-token"]
     assert site.call("POST", path, body, token=token).status == 403
     assert site.call("DELETE", f"{path}/{restricted['id']}", token=token).status == 403
-    free = make(site, "free", unrestricted=True, roles=[{"name": "reader"}])
+    free = create_application_credential(
+        site, "free", unrestricted=True, roles=[{"name": "reader"}]
+    )
     token = login(site, free.body["application_credential"]).headers["x-subject-token"]
     child = site.call("POST", path, body, token=token)
     assert child.status == 201, child
@@ -94,7 +98,7 @@ def test_restricted_credential_cannot_create_others(site: IdentityHarness) -> No
 
 def test_other_users_credential_is_not_readable_via_own_path(site: IdentityHarness) -> None:
     """Authorization depends on the credential's owner, not on the user in the path."""
-    created = make(site, "private").body["application_credential"]
+    created = create_application_credential(site, "private").body["application_credential"]
     site.make("user", name="thief", password=PASSWORD)
     thief = site.login("thief", PASSWORD)
     token, user_id = thief.headers["x-subject-token"], thief.body["token"]["user"]["id"]
@@ -106,13 +110,21 @@ def test_other_users_credential_is_not_readable_via_own_path(site: IdentityHarne
 def test_access_rules_are_shared_and_outlive_their_credential(site: IdentityHarness) -> None:
     """Identical rules are stored once, and can be deleted only when no credential uses them."""
     rule = {"path": "/v2.1/servers/*/ips", "method": "GET", "service": "compute"}
-    first = make(site, "ruled", access_rules=[rule]).body["application_credential"]
-    second = make(site, "ruled2", access_rules=[rule]).body["application_credential"]
+    first = create_application_credential(site, "ruled", access_rules=[rule]).body[
+        "application_credential"
+    ]
+    second = create_application_credential(site, "ruled2", access_rules=[rule]).body[
+        "application_credential"
+    ]
     assert first["access_rules"] == second["access_rules"]
     rule_id = first["access_rules"][0]["id"]
-    third = make(site, "ruled3", access_rules=[{"id": rule_id}]).body["application_credential"]
+    third = create_application_credential(site, "ruled3", access_rules=[{"id": rule_id}]).body[
+        "application_credential"
+    ]
     assert third["access_rules"] == first["access_rules"]
-    assert make(site, "ruled4", access_rules=[{"id": "none"}]).status == 404
+    assert (
+        create_application_credential(site, "ruled4", access_rules=[{"id": "none"}]).status == 404
+    )
     base = f"/v3/users/{demo_id(site)}"
     assert site.demo("GET", f"{base}/access_rules?method=GET").body["access_rules"]
     rule_path = f"{base}/access_rules/{rule_id}"
@@ -134,7 +146,7 @@ def test_access_rules_are_listed_in_a_stable_order(site: IdentityHarness) -> Non
         for path in ("a", "b")
         for method in ("GET", "PUT")
     ]
-    make(site, "many", access_rules=rules[::-1])
+    create_application_credential(site, "many", access_rules=rules[::-1])
     listed = site.demo("GET", f"/v3/users/{demo_id(site)}/access_rules").body["access_rules"]
     assert [{name: rule[name] for name in rules[0]} for rule in listed] == rules
 

@@ -22,7 +22,7 @@ def subject(site: IdentityHarness) -> dict[str, str]:
     return {"x-subject-token": site.token("demo")}
 
 
-def make_ec2(site: IdentityHarness) -> dict[str, Any]:
+def create_ec2_credential(site: IdentityHarness) -> dict[str, Any]:
     """Create an EC2 credential for the demo user."""
     user_id, project_id = demo_ids(site)
     path = f"/v3/users/{user_id}/credentials/OS-EC2"
@@ -51,7 +51,7 @@ def test_user_manages_their_own_credential(site: IdentityHarness) -> None:
 
 
 def test_blobs_are_not_stored_in_plaintext(site: IdentityHarness) -> None:
-    created = make_ec2(site)
+    created = create_ec2_credential(site)
 
     async def read() -> bytes:
         async with site.database.read() as db:
@@ -65,7 +65,7 @@ def test_blobs_are_not_stored_in_plaintext(site: IdentityHarness) -> None:
 
 def test_ec2_credential_is_looked_up_by_access_key(site: IdentityHarness) -> None:
     """Signature verification uses this lookup, and both API views show the same secret."""
-    created = make_ec2(site)
+    created = create_ec2_credential(site)
 
     async def look_up(access: str) -> Any:
         async with site.database.read() as db:
@@ -111,7 +111,7 @@ def test_ec2_blob_without_a_key_or_with_a_new_binding_is_rejected(
 
 def test_ec2_credential_keys_can_be_replaced(site: IdentityHarness) -> None:
     """The new keys replace the old ones, unless another credential has that access key."""
-    first, second = make_ec2(site), make_ec2(site)
+    first, second = create_ec2_credential(site), create_ec2_credential(site)
     path = f"/v3/credentials/{credentials.ec2_id(first['access'])}"
 
     def keys(access: str) -> dict[str, Any]:
@@ -127,7 +127,7 @@ def test_ec2_credential_keys_can_be_replaced(site: IdentityHarness) -> None:
 
 def test_other_users_ec2_credentials_are_not_readable(site: IdentityHarness) -> None:
     """Authorization depends on the owner, not on the user in the path; admins have access."""
-    created = make_ec2(site)
+    created = create_ec2_credential(site)
     site.make("user", name="thief", password="thief-pass")
     admin = site.make("user", name="owner", password="p" * 8)
     access = created["access"]

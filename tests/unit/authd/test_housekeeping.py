@@ -18,7 +18,7 @@ def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness
     assert (
         fresh.admin("DELETE", "/v3/auth/tokens", headers={"X-Subject-Token": young}).status == 204
     )
-    gone = fresh.run(purge.tidy(fresh.authority))
+    gone = fresh.run(purge.purge_revocations(fresh.authority))
     assert gone >= 1
     assert fresh.call("GET", "/v3/auth/catalog", token=young).status == 401
 
@@ -27,4 +27,4 @@ def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness
             return len(await revocations.after(db, 0))
 
     assert fresh.run(left()) == 1
-    assert fresh.run(purge.tidy(fresh.authority)) == 0
+    assert fresh.run(purge.purge_revocations(fresh.authority)) == 0

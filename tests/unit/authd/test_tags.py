@@ -51,7 +51,7 @@ def test_lists_are_filtered_by_tags(site: IdentityHarness) -> None:
     assert names("tags-any=a,b") == {"ab", "a"}
     assert names("not-tags=a,b") == {"a", "none"}
     assert names("not-tags-any=a,b") == {"none"}
-    assert tags.fits(["a"], {"tags": "a", "not-tags": "b"})
+    assert tags.matches_filters(["a"], {"tags": "a", "not-tags": "b"})
 
 
 def test_immutable_project_tags_cannot_change(site: IdentityHarness) -> None:

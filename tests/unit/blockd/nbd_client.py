@@ -103,7 +103,7 @@ class NbdClient:
             if flags & wire.DONE:
                 return cookie, Chunks(error, chunks)
 
-    async def ask(
+    async def request(
         self, command: int, offset: int = 0, length: int = 0, payload: bytes = b"", flags: int = 0
     ) -> Chunks:
         sent_cookie = self.send(command, offset, length, payload, flags)
@@ -112,7 +112,7 @@ class NbdClient:
         return reply
 
     async def read(self, offset: int, length: int) -> bytes:
-        reply = await self.ask(Command.READ, offset, length)
+        reply = await self.request(Command.READ, offset, length)
         assert reply.error == 0, reply
         data = bytearray(length)
         for kind, payload in reply.chunks:
@@ -122,7 +122,7 @@ class NbdClient:
         return bytes(data)
 
     async def write(self, offset: int, data: bytes, flags: int = 0) -> Chunks:
-        return await self.ask(Command.WRITE, offset, len(data), data, flags)
+        return await self.request(Command.WRITE, offset, len(data), data, flags)
 
     async def gone(self) -> bool:
         """Return True if the server has closed the connection."""

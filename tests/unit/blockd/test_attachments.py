@@ -93,7 +93,7 @@ def test_incomplete_reservation_expires_after_a_day(site: BlockStorageHarness) -
     attachment = attach(site, volume, connector=CONNECTOR)
     assert attachment["id"] in site.exports.open_ones
     site.env.advance(86_401)
-    site.settle()
+    site.run_until_idle()
     assert status(site, volume) == "available"
     assert site.exports.open_ones == {}
     assert site.call("GET", f"/attachments/{attachment['id']}").status == 404
@@ -108,7 +108,7 @@ def test_incomplete_multiattach_reservation_expires(site: BlockStorageHarness) -
     site.call("POST", f"/attachments/{used}/action", {"os-complete": None})
     attach(site, volume)
     site.env.advance(86_401)
-    site.settle()
+    site.run_until_idle()
     left = site.call("GET", "/attachments").body["attachments"]
     assert ([attachment["id"] for attachment in left], status(site, volume)) == ([used], "in-use")
 
@@ -121,7 +121,7 @@ def test_attach_is_cleaned_up_after_daemon_outage(site: BlockStorageHarness) -> 
     assert site.call("POST", "/attachments", {"attachment": attributes}).status == 503
     site.exports.down = False
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert status(site, volume) == "available"
     assert site.call("GET", "/attachments").body["attachments"] == []
 

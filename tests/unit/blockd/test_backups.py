@@ -131,7 +131,7 @@ def test_a_damaged_backup_is_never_restored(site: BlockStorageHarness, harm: str
     target = restore(site, created["id"])
     for _ in range(20):
         site.env.advance(30_000)
-        site.settle()
+        site.run_until_idle()
     assert site.status("volume", target) == "error"
     assert site.status("backup", created["id"]) == "available"
     assert site.call("GET", "/messages").body["messages"] != []
@@ -157,7 +157,7 @@ def test_failed_restore_rolls_back_the_volume(site: BlockStorageHarness, harm: s
     restore(site, backup_id, volume_id=volume)
     for _ in range(2):
         site.env.advance(50_000)
-        site.settle()
+        site.run_until_idle()
     assert site.status("volume", volume) == "error_restoring"
     assert [site.read(volume, at * CHUNK, 6) for at in (0, 1, 100)] == [b"friday"] * 3
     objects[key] = original_chunk
@@ -251,7 +251,7 @@ def test_force_deleting_busy_backups_settles_their_volumes(
     site.run(wait())
     for name in (fresh, backup_id):
         assert site.admin("POST", f"/backups/{name}/action", {"os-force_delete": {}}).status == 202
-    site.settle()
+    site.run_until_idle()
     assert {site.status("backup", name) for name in (fresh, backup_id)} == {"gone"}
     assert (site.status("volume", volume), site.status("volume", target)) == ("available", "error")
     assert site.chunks.objects == {}

@@ -170,7 +170,7 @@ def test_remote_client_writes_are_durable_when_acknowledged(tmp_path: Path) -> N
         await node.host.relay(RelayCall("a", "127.0.0.1", port))
         for client, is_durable in ((await node.client("a"), True), (await far.client("a"), False)):
             assert (await client.write(0, b"answered")).error == 0
-            assert (await client.ask(Command.WRITE_ZEROES, 0, 4096)).error == 0
+            assert (await client.request(Command.WRITE_ZEROES, 0, 4096)).error == 0
             journals = (far.root / "spool").glob("*/v")
             unflushed = [record for journal in journals for record in Spool(journal).records()]
             assert (not unflushed) == is_durable
@@ -316,7 +316,7 @@ def test_resize_is_visible_to_clients(tmp_path: Path) -> None:
         await node.host.resize("v", 2 * MIB)
         await node.host.resize("w", 3 * MIB)
         assert await client.read(2 * MIB - 4, 4) == bytes(4)
-        assert (await client.ask(Command.READ, 2 * MIB, 1)).error == Error.EINVAL
+        assert (await client.request(Command.READ, 2 * MIB, 1)).error == Error.EINVAL
         assert (await node.volumes.describe("w")).size == 3 * MIB
         with pytest.raises(Conflict):
             await node.host.resize("v", MIB)

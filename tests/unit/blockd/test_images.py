@@ -126,7 +126,7 @@ def test_failed_image_upload_deletes_the_image(site: BlockStorageHarness) -> Non
     site.run(site.worker.run_until_idle())
     (pin,) = site.run(site.volumes.describe(row["id"])).snapshots
     site.run(site.volumes.drop_snapshot(row["id"], pin.id))
-    site.settle()
+    site.run_until_idle()
     assert site.images.row(image) is None
     assert site.status("volume", row["id"]) == "available"
     assert site.run(site.volumes.describe(row["id"])).snapshots == ()
@@ -180,13 +180,13 @@ def test_failed_reimage_keeps_the_old_data(site: BlockStorageHarness, image: str
     assert reimage(site, row["id"], image).status == 202
     # Simulate losing the image's data.
     site.run(site.library.drop_snapshot(image_row["volume_id"], image_row["volume_id"]))
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", row["id"]) == "error"
     again = {"os-reset_status": {"status": "available"}}
     assert site.admin("POST", f"/volumes/{row['id']}/action", again).status == 202
     for _ in range(3):
         site.env.advance(7300)
-        site.settle()
+        site.run_until_idle()
     assert site.read(row["id"], 0, 8) == b"precious"
     assert set(site.volumes._volumes) == {row["id"], image_row["volume_id"]}
 
@@ -202,7 +202,7 @@ def test_volume_cannot_be_attached_during_reimage(site: BlockStorageHarness, ima
         "connector": {"host": "node1"},
     }
     assert site.call("POST", "/attachments", {"attachment": attributes}).status == 400
-    site.settle()
+    site.run_until_idle()
     attachment_id = site.call("POST", "/attachments", {"attachment": attributes}).body[
         "attachment"
     ]["id"]
@@ -222,9 +222,9 @@ def test_volume_is_created_even_if_image_is_deleted_meanwhile(
     assert site.images.row(image) is None
     site.run(site.images.worker.run_until_idle())
     name = volume.body["volume"]["id"]
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", name) == "available"
     assert site.read(name, 0, 8) == BYTES
     site.env.advance(60)
-    site.settle()
+    site.run_until_idle()
     assert set(site.volumes._volumes) == {name}

@@ -63,9 +63,9 @@ def test_clone_has_source_contents_at_request_time(site: BlockStorageHarness, wh
         assert act(site, source, "os-reimage", image_id=image) == 202
     site.turn_round()
     for _ in range(3):
-        site.settle()
+        site.run_until_idle()
         site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", copy) == "available"
     assert site.read(copy, 0, 3) == (b"new" if pin else b"old")
     assert site.run(site.volumes.describe(copy)).size == GIB
@@ -99,7 +99,7 @@ def test_volume_cannot_change_owner_while_a_job_reads_it(
         assert act(site, source, "os-volume_upload_image", image_name="i") == 202
     assert act(site, source, "os-reset_status", who="admin", status="available") == 202
     assert give_away() == 400
-    site.settle()
+    site.run_until_idle()
     assert give_away() == 202
 
 
@@ -111,9 +111,9 @@ def test_volume_is_created_from_snapshot_deleted_after_request(site: BlockStorag
     copy = begin(site, "volume", snapshot_id=pin)
     assert site.call("DELETE", f"/snapshots/{pin}").status == 202
     site.turn_round()
-    site.settle()
+    site.run_until_idle()
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert (site.status("volume", copy), site.status("snapshot", pin)) == ("available", "gone")
     assert site.read(copy, 0, 3) == b"old"
     assert site.run(site.volumes.describe(source)).snapshots == ()
@@ -126,12 +126,12 @@ def test_snapshot_keeps_its_size_when_source_is_extended(site: BlockStorageHarne
     pin = begin(site, "snapshot", volume_id=source)
     assert act(site, source, "os-extend", new_size=2) == 202
     site.turn_round()
-    site.settle()
+    site.run_until_idle()
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", source) == "available"
     copy = begin(site, "volume", snapshot_id=pin)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", copy) == "available"
 
 
@@ -156,11 +156,11 @@ def test_reset_status_cancels_pending_deletion(site: BlockStorageHarness, kind: 
     assert site.call("DELETE", f"/{kind}s/{name}").status == 202
     back = {"os-reset_status": {"status": "available"}}
     assert site.admin("POST", f"/{kind}s/{name}/action", back).status == 202
-    site.settle()
+    site.run_until_idle()
     assert site.status(kind, name) == "available"
     if kind == "snapshot":
         name = begin(site, "volume", snapshot_id=name)
-        site.settle()
+        site.run_until_idle()
     assert site.read(name, 0, 4) == b"kept"
 
 
@@ -177,7 +177,7 @@ def test_group_deletion_spares_volume_whose_status_was_reset(site: BlockStorageH
     late = {"size": 1, "group_id": group, "volume_type": kind}
     assert site.call("POST", "/volumes", {"volume": late}).status == 400
     assert act(site, spared, "os-reset_status", who="admin", status="available") == 202
-    site.settle()
+    site.run_until_idle()
     assert (site.status("volume", spared), site.status("volume", gone)) == ("available", "gone")
     assert spared in site.volumes._volumes
 
@@ -218,7 +218,7 @@ def test_final_status_reflects_detach_during_operation(
         begin(site, "backup", volume_id=volume, force=True)
     assert site.status("volume", volume) in {"extending", "uploading", "backing-up"}
     assert site.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", volume) == "available"
 
 
@@ -237,7 +237,7 @@ def test_upload_finishes_only_when_image_is_active(site: BlockStorageHarness) ->
         assert image_row is not None
         assert image_row["status"] == "importing"
         site.env.advance(10)
-    site.settle()
+    site.run_until_idle()
     image_row = site.images.row(image)
     assert image_row is not None
     assert (image_row["status"], site.status("volume", volume)) == ("active", "available")
@@ -255,7 +255,7 @@ def test_deleting_last_snapshots_concurrently_frees_old_data(
     volume = site.make("volume", size=1)["id"]
     pins = [site.make("snapshot", volume_id=volume)["id"] for _ in range(2)]
     assert act(site, volume, "os-reimage", image_id=site.images.add(b"img")) == 202
-    site.settle()
+    site.run_until_idle()
     assert site.run(site.volumes.describe(volume))
     site.settles = False
     for pin in pins:
@@ -271,7 +271,7 @@ def test_deleting_last_snapshots_concurrently_frees_old_data(
                 await end(db)
 
     site.run(at_once())
-    site.settle()
+    site.run_until_idle()
     with pytest.raises(NotFound):
         site.run(site.volumes.describe(volume))
     assert site.status("volume", volume) == "available"
@@ -304,11 +304,11 @@ def test_operation_waiting_for_long_copy_does_not_time_out(
     else:
         assert act(site, source, "revert", snapshot_id=pin) == 202
     for _ in range(3):
-        site.settle()
+        site.run_until_idle()
         site.env.advance(3600)
     site.run(copying(0))
     for _ in range(3):
-        site.settle()
+        site.run_until_idle()
         site.env.advance(60)
     assert (site.status("volume", copy), site.status("volume", source)) == ("available",) * 2
 

@@ -76,13 +76,13 @@ def test_commands_work_with_compact_and_extended_headers(tmp_path: Path, extende
         client = await site.client(extended=extended)
         assert (await client.write(1000, b"abc" * 500, Flag.FUA)).error == 0
         assert await client.read(999, 1502) == b"\1" + b"abc" * 500 + b"\1"
-        hole = await client.ask(Command.READ, 1 << 20, 4096)
+        hole = await client.request(Command.READ, 1 << 20, 4096)
         assert [kind for kind, _ in hole.chunks] == [Chunk.OFFSET_HOLE]
-        assert (await client.ask(Command.WRITE_ZEROES, 0, 2048)).error == 0
-        assert (await client.ask(Command.TRIM, 2048, 512, flags=Flag.FUA)).error == 0
+        assert (await client.request(Command.WRITE_ZEROES, 0, 2048)).error == 0
+        assert (await client.request(Command.TRIM, 2048, 512, flags=Flag.FUA)).error == 0
         assert await client.read(0, 2560) == bytes(2560)
-        assert (await client.ask(Command.CACHE, 0, SIZE)).error == 0
-        assert (await client.ask(Command.FLUSH)).error == 0
+        assert (await client.request(Command.CACHE, 0, SIZE)).error == 0
+        assert (await client.request(Command.FLUSH)).error == 0
         client.send(Command.DISC)
         assert await client.gone()
 
@@ -134,7 +134,7 @@ def test_invalid_requests_fail_without_ending_the_session(
 
     async def work(site: Site) -> None:
         client = await site.client()
-        assert (await client.ask(command, offset, length, flags=flags)).error == wanted
+        assert (await client.request(command, offset, length, flags=flags)).error == wanted
         assert await client.read(0, 4) == b"\1\1\1\1"
         client.close()
 
@@ -160,7 +160,7 @@ def test_oversized_read_fails_and_oversized_write_disconnects(tmp_path: Path) ->
         await site.disk.resize(1 << 30)
         client = await site.client()
         too_much = wire.PAYLOAD_BYTES_MAX + 1
-        assert (await client.ask(Command.READ, 0, too_much)).error == Error.EOVERFLOW
+        assert (await client.request(Command.READ, 0, too_much)).error == Error.EOVERFLOW
         client.send(Command.WRITE, 0, too_much)
         assert await client.gone()
 
@@ -192,8 +192,8 @@ def test_read_only_export_rejects_modifications(tmp_path: Path) -> None:
         client = await site.client()
         assert (await client.write(0, b"x")).error == Error.EPERM
         for command in (Command.TRIM, Command.WRITE_ZEROES):
-            assert (await client.ask(command, 0, 512)).error == Error.EPERM
-        assert (await client.ask(Command.FLUSH)).error == 0
+            assert (await client.request(command, 0, 512)).error == Error.EPERM
+        assert (await client.request(Command.FLUSH)).error == 0
         assert await client.read(0, 1) == b"\1"
         client.close()
 
@@ -219,7 +219,7 @@ def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) 
         client.structured, client.extended = True, extended
         runs: dict[str, list[tuple[int, int]]] = {}
         for flags in (0, Flag.REQ_ONE):
-            reply = await client.ask(Command.BLOCK_STATUS, 0, 1 << 20, flags=flags)
+            reply = await client.request(Command.BLOCK_STATUS, 0, 1 << 20, flags=flags)
             for name, (_, payload) in zip(context_ids, reply.chunks, strict=True):
                 assert payload[:4] == context_ids[name]
                 pair = ">QQ" if extended else ">II"
@@ -302,7 +302,7 @@ def test_write_is_acknowledged_when_the_disk_signals(tmp_path: Path) -> None:
         disk.__class__ = AloneDisk
         client = await site.client()
         first = client.send(Command.WRITE, 0, 4096, b"a" * 4096)
-        assert (await client.ask(Command.FLUSH)).error == 0
+        assert (await client.request(Command.FLUSH)).error == 0
         disk.told(True)
         assert (await client.receive())[0] == first
         client.send(Command.WRITE, 4096, 4096, b"b" * 4096)

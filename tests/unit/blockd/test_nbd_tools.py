@@ -16,7 +16,7 @@ from blockd.nbd.server import NbdServer, tls_of
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
 from tests.support import nbd_tools
 from tests.support.nbd_tools import nbdsh, run
-from tests.unit.noded.cluster import add_node, make_keeper
+from tests.unit.noded.cluster import add_node, create_primary
 from volume.memory import MemoryVolumes
 
 pytestmark = pytest.mark.slow
@@ -182,9 +182,9 @@ def test_tls_with_the_certificate_of_a_node(tmp_path: Path) -> None:
 
     Pre-shared keys continue to work.
     """
-    alpha = make_keeper(tmp_path / "alpha")
+    alpha = create_primary(tmp_path / "alpha")
     beta = add_node(alpha, tmp_path / "beta", "beta")
-    foreign_node = make_keeper(tmp_path / "stranger")
+    foreign_node = create_primary(tmp_path / "stranger")
 
     def certificates(directory: Path, target: Path) -> Path:
         target.mkdir()

@@ -115,7 +115,7 @@ def test_group_snapshot_across_nodes_is_consistent(site: BlockStorageHarness) ->
     beta.hold_over = True
     reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert site.status("group_snapshot", reply.body["group_snapshot"]["id"]) == "available"
     assert (site.exports.cuts, beta.cuts) == ([(first,)] * 2, [(second,)] * 2)
     assert site.exports.held == beta.held == []

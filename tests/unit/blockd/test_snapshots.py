@@ -145,7 +145,7 @@ def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarnes
     copied = {"create-from-src": {"group_snapshot_id": pin, "name": "copy"}}
     copy = site.call("POST", "/groups/action", copied).body["group"]["id"]
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     group_body = site.call("GET", f"/groups/{copy}?list_volume=true").body["group"]
     assert group_body["status"] == "available"
     assert {site.read(volume_id, 0, 36).decode() for volume_id in group_body["volumes"]} == set(

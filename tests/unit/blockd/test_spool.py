@@ -234,7 +234,7 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         disk.take(0, b"old", answers.append)
         disk.take(0, b"new", answers.append)
         durable, spool.room = attached.told, 1
-        assert not spool.keep()
+        assert not spool.store()
         assert recorded(tmp_path) == [b"old"]
         durable(True)
         assert (answers, recorded(tmp_path)) == ([True], [])
@@ -315,12 +315,12 @@ def test_concurrent_flushes_do_not_drop_later_writes(tmp_path: Path) -> None:
     """The second flush covers only its own mark, although the file has grown again."""
     spool = Spool(tmp_path)
     spool.take(Record(spools.WRITE, 0, 4, b"once"))
-    assert spool.keep()
+    assert spool.store()
     first, second = spool.mark(), spool.mark()
     spool.durable(first)
     spool.take(Record(spools.WRITE, 0, 5, b"twice"[:5]))
     spool.take(Record(spools.WRITE, 9, 4, b"more"))
-    assert spool.keep()
+    assert spool.store()
     spool.durable(second)
     assert [bytes(record.data) for record in Spool(tmp_path).records()] == [b"twice", b"more"]
     spool.close(remove=True)
@@ -331,7 +331,7 @@ def test_nothing_is_read_after_a_torn_record(tmp_path: Path) -> None:
     spool = Spool(tmp_path)
     for number in range(40):
         spool.take(Record(spools.WRITE, number << 20, 1 << 20, bytes([number]) * (1 << 20)))
-        assert spool.keep()
+        assert spool.store()
     assert [record.offset >> 20 for record in Spool(tmp_path).records()] == list(range(40))
     with (tmp_path / "2").open("r+b") as file:
         file.seek(3 * (spools.RECORD.size + (1 << 20)) + 5)

@@ -125,7 +125,7 @@ def test_copy_job_gets_a_longer_deadline_than_a_clone(site: BlockStorageHarness)
         ]
 
     assert site.run(jobs()) == [(job_queue.CREATE, 600), (job_queue.COPY, 86_400)]
-    site.settle()
+    site.run_until_idle()
     assert {row["status"] for row in site.call("GET", "/volumes/detail").body["volumes"]} == {
         "available"
     }

@@ -67,7 +67,7 @@ class Api:
     def attach(self, volume: str, server: str, caller: str = "demo") -> str:
         """Attach a volume completely and return the attachment's ID."""
         name: str = self("attachment_create", volume, server, who=caller)
-        self.site.settle()
+        self.site.run_until_idle()
         export = self.site.run(self.remote.open_export(name, "node1", "vdb"))
         assert self("attachment_connected", name, "node1", "vdb", export)["attachment_id"] == name
         self("attachment_complete", name)
@@ -102,7 +102,7 @@ def test_volume_is_created_and_reserved_in_callers_transaction(api: Api) -> None
         api.site.run(api.remote.open_export(name, "node1", "vdb"))
     with pytest.raises(Refused):
         api("attachment_create", volume, SERVERS[1], who="demo")
-    api.site.settle()
+    api.site.run_until_idle()
     assert api("volume", volume, who="demo").status == "reserved"
     export = api.site.run(api.remote.open_export(name, "node1", "vdb"))
     info = api("attachment_connected", name, "node1", "vdb", export)
@@ -143,7 +143,7 @@ def test_other_projects_resources_are_not_found(api: Api) -> None:
             api(name, "nothing", *arguments[1:], who="demo")
     api("snapshot_delete", pin, who="other")
     api("delete", volume, who="other")
-    api.site.settle()
+    api.site.run_until_idle()
     assert api("volume", volume, who="demo").status == "available"
     assert api("snapshot", pin, who="demo").status == "available"
 
@@ -158,7 +158,7 @@ def test_delete_skips_volumes_that_are_still_referenced(api: Api) -> None:
     unmade = api("create", SMALL, who="demo").id
     for volume in (with_snapshot, attached, foreign, unmade, unmade, "nothing"):
         api("delete", volume, who="demo")
-    api.site.settle()
+    api.site.run_until_idle()
     assert api("snapshot", pin.id, who="demo").status == "available"
     assert api.site.status("volume", with_snapshot) == "available"
     assert api.site.status("volume", attached) == "in-use"
@@ -166,9 +166,9 @@ def test_delete_skips_volumes_that_are_still_referenced(api: Api) -> None:
     assert api.site.status("volume", unmade) == "gone"
     api("snapshot_delete", pin.id, who="demo")
     api("snapshot_delete", pin.id, who="demo")
-    api.site.settle()
+    api.site.run_until_idle()
     api("delete", with_snapshot, who="demo")
-    api.site.settle()
+    api.site.run_until_idle()
     assert api.site.status("volume", with_snapshot) == "gone"
     assert with_snapshot not in api.site.volumes._volumes
 
@@ -194,13 +194,13 @@ def test_deleting_a_busy_volume_waits_for_its_operation(api: Api, busy: str, the
     site.env.advance(120)
     api("delete", volume, who="demo")
     site.env.advance(-120)
-    site.settle()
+    site.run_until_idle()
     if then == "snapshot":
         site.make("snapshot", volume_id=volume)
     elif then == "used":
         api("attachment_delete", api.attach(volume, SERVERS[0]))
     site.env.advance(130)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", volume) == ("gone" if then == "nothing" else "available")
     assert site.call("GET", "/messages").body["messages"] == []
     assert api.all(lambda _, db: job_queue.pending(db)) == 0
@@ -212,7 +212,7 @@ def test_quotas_apply_to_projects_but_not_to_the_service(api: Api) -> None:
     path = f"/os-quota-sets/{PROJECTS['demo']}"
     assert api.site.admin("PUT", path, quota).status == 200
     volume = api("create", SMALL, who="demo").id
-    api.site.settle()
+    api.site.run_until_idle()
     for name, arguments in (("create", (SMALL,)), ("snapshot_create", (volume, "x"))):
         with pytest.raises(Refused) as refused:
             api(name, *arguments, who="demo")
@@ -234,18 +234,18 @@ def test_create_from_image_or_snapshot_and_reimage(api: Api) -> None:
     root_volume = api("create", VolumeRequest("root", 1, image_id=image), who="demo")
     assert root_volume.bootable
     assert root_volume.image_properties["image_id"] == image
-    api.site.settle()
+    api.site.run_until_idle()
     assert api.site.read(root_volume.id, 0, 8) == b"bootable"
     pin = api("snapshot_create", root_volume.id, "x", who="demo")
-    api.site.settle()
+    api.site.run_until_idle()
     copy = api("create", VolumeRequest("copy", 2, snapshot_id=pin.id), who="demo").id
-    api.site.settle()
+    api.site.run_until_idle()
     assert api.site.read(copy, 0, 8) == b"bootable"
     api.site.write(copy, 0, b"old data")
     name = api("attachment_create", copy, SERVERS[0], who="demo")
     api("reimage", copy, image, who="demo")
     assert api("volume", copy, who="demo").status == "downloading"
-    api.site.settle()
+    api.site.run_until_idle()
     assert api("volume", copy, who="demo").status == "reserved"
     export = api.site.run(api.remote.open_export(name, "node1", "vda"))
     assert api.site.read(export["engine_id"], 0, 8) == b"bootable"

@@ -18,14 +18,14 @@ def test_volume_create_show_and_delete(site: BlockStorageHarness) -> None:
     assert reply.body["volume"]["status"] == "creating"
     assert reply.headers["openstack-api-version"] == "volume 3.71"
     name = reply.body["volume"]["id"]
-    site.settle()
+    site.run_until_idle()
     volume_body = site.call("GET", f"/volumes/{name}").body["volume"]
     assert volume_body["status"] == "available"
     assert volume_body["name"] == "one"
     assert site.run(site.volumes.describe(name)).size == 2 * GIB
     assert site.call("DELETE", f"/volumes/{name}").status == 202
     assert site.status("volume", name) == "deleting"
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", name) == "gone"
 
 

@@ -28,7 +28,7 @@ def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> N
             await job_queue.claim(db, "node1/dead", site.env.wall_us(), 10)
 
     site.run(crash())
-    site.settle()
+    site.run_until_idle()
     # The job still appears to belong to another worker.
     assert site.status("volume", name) == "creating"
     fresh = worker_of(site.service)
@@ -60,12 +60,12 @@ def test_job_is_retried_until_its_deadline(site: BlockStorageHarness) -> None:
     assert site.status("volume", row["id"]) == "extending"
     site.exports.down = False
     site.env.advance(5)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", row["id"]) == "in-use"
     site.exports.down = True
     site.call("POST", action, {"os-extend": {"new_size": 3}})
     site.env.advance(3600)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", row["id"]) == "error_extending"
     user_messages = site.call("GET", "/messages").body["messages"]
     assert [message["resource_uuid"] for message in user_messages] == [row["id"]]
@@ -84,7 +84,7 @@ def test_force_delete_waits_for_running_create_job(site: BlockStorageHarness) ->
     claimed_job = site.run(begin("node2/busy"))
     forced = {"os-force_delete": {}}
     assert site.admin("POST", f"/volumes/{name}/action", forced).status == 202
-    site.settle()
+    site.run_until_idle()
     # Another worker is still running the create job.
     assert site.status("volume", name) == "deleting"
     site.run(site.volumes.create(name, 1 << 30))
@@ -95,12 +95,12 @@ def test_force_delete_waits_for_running_create_job(site: BlockStorageHarness) ->
 
     site.run(release())
     site.env.advance(40)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", name) == "gone"
     with pytest.raises(NotFound):
         site.run(site.volumes.describe(name))
     site.env.advance(10**4)
-    site.settle()
+    site.run_until_idle()
     with pytest.raises(NotFound):
         site.run(site.volumes.describe(name))
 
@@ -112,14 +112,14 @@ def test_abandoned_attach_or_detach_is_rolled_back(site: BlockStorageHarness) ->
     assert site.call("POST", action, {"os-reserve": None}).status == 202
     assert site.status("volume", row["id"]) == "attaching"
     site.env.advance(3601)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", row["id"]) == "available"
     attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
     site.call("POST", action, {"os-attach": attach_args})
     site.call("POST", action, {"os-begin_detaching": None})
     assert site.status("volume", row["id"]) == "detaching"
     site.env.advance(3601)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", row["id"]) == "in-use"
 
 
@@ -132,7 +132,7 @@ def test_abandoned_initialized_connection_expires_after_a_day(
     for action in ({"os-reserve": None}, initialize):
         assert site.call("POST", f"/volumes/{volume}/action", action).status in {200, 202}
     site.env.advance(86_401)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", volume) == "available"
     assert site.exports.open_ones == {}
 
@@ -291,7 +291,7 @@ def test_deleting_a_volume_during_restore_leaves_no_data(
         assert (await site.acall("POST", path, {"os-force_delete": {}}, who="admin")).status == 202
 
     Frozen(site, site.volumes, "create").while_frozen(nothing, remove, silent_s=0)
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", target) == "gone"
     assert site.status("backup", backup) == "available"
     with pytest.raises(NotFound):
@@ -343,12 +343,12 @@ def test_restored_database_does_not_overwrite_later_writes(
         await disk.write(0, b"since")
 
     copied = site.run(waiting())
-    site.settle()
+    site.run_until_idle()
     assert site.status("volume", volume) == "available"
     site.run(put_back(copied))
-    site.settle()  # Nothing has been written since, so the job runs again.
+    site.run_until_idle()  # Nothing has been written since, so the job runs again.
     assert site.read(volume, 0, 4) == b"then"
     site.run(use())
     site.run(put_back(copied))
-    site.settle()
+    site.run_until_idle()
     assert site.read(volume, 0, 5) == b"since"

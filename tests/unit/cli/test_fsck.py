@@ -34,7 +34,7 @@ from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.record import ObjectName
 from tests.support.local_cluster import LocalCluster
-from tests.unit.cli.test_install import made
+from tests.unit.cli.test_install import install_cloud
 from tests.unit.proxy_repair.test_repair import draft, pieces, repair
 
 ACCOUNT = "AUTH_fsck"
@@ -206,7 +206,7 @@ def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
 
 def stored(data: Path, *, clean: bool = True) -> Installation:
     """Return a stopped cloud that contains data."""
-    installation = made(data, "4")
+    installation = install_cloud(data, "4")
 
     async def use() -> None:
         epoch = RingStore(installation.ring).current()
@@ -239,7 +239,7 @@ def stored(data: Path, *, clean: bool = True) -> Installation:
     return installation
 
 
-def told(data: Path, *options: str) -> tuple[int, dict]:
+def run_fsck(data: Path, *options: str) -> tuple[int, dict]:
     result = CliRunner().invoke(fsck, ["--data", str(data), "--json", *options])
     return result.exit_code, json.loads(result.stdout)
 
@@ -255,7 +255,7 @@ def test_offline_check_does_not_modify_the_cloud(tmp_path: Path, *, clean: bool)
     stored(tmp_path / "cloud", clean=clean)
     before = snapshot(tmp_path)
     for options in ((), ("--deep",)):
-        code, report = told(tmp_path / "cloud", *options)
+        code, report = run_fsck(tmp_path / "cloud", *options)
         assert (code, report["findings"]) == (0, [])
         assert report["looked"]["registers"] == 18
     assert snapshot(tmp_path) == before
@@ -274,13 +274,13 @@ def test_log_corruption_is_found_offline(tmp_path: Path) -> None:
         original = path.read_bytes()
         at = original.rindex(needle) + 3
         path.write_bytes(original[:at] + bytes((original[at] ^ 1,)) + original[at + 1 :])
-        code, report = told(data, *options)
+        code, report = run_fsck(data, *options)
         assert code == 1
         assert kind in report["counts"]
         output = CliRunner().invoke(fsck, ["--data", str(data), *options]).stdout
         assert output.endswith(" finding\n") == (len(report["findings"]) == 1)
         path.write_bytes(original)
-        assert told(data, *options)[0] == 0
+        assert run_fsck(data, *options)[0] == 0
 
 
 def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
@@ -288,12 +288,12 @@ def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
     installation = stored(data)
     for number in range(4):
-        code, report = told(data, "--rebuild", f"d{number}")
+        code, report = run_fsck(data, "--rebuild", f"d{number}")
         assert (code, report["findings"]) == (0, [])
         assert "records" in report["notes"][-1]
     shutil.rmtree(data / "devices" / "d1" / "index")
-    assert told(data, "--rebuild", "1")[0] == 0
-    assert told(data)[0] == 0
+    assert run_fsck(data, "--rebuild", "1")[0] == 0
+    assert run_fsck(data)[0] == 0
     epoch = offline.ring_of(installation)
     report_of = Report()
     with offline.Offline(installation, epoch, report_of) as devices:
@@ -312,12 +312,12 @@ def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
         shutil.rmtree(index_path)
         shutil.copytree(devices.scratch / f"d{number}", index_path)
         devices.devices.pop(number).log.close()
-    assert told(data)[0] == 1
-    code, report = told(data, "--rebuild", f"d{number}")
+    assert run_fsck(data)[0] == 1
+    code, report = run_fsck(data, "--rebuild", f"d{number}")
     assert code == 1
     assert "only in the new index" in report["findings"][0]["text"]
     assert index_path.with_name("index.old").is_dir()
-    assert told(data)[0] == 0
+    assert run_fsck(data)[0] == 0
 
 
 def first_register(content: bytes) -> int:
@@ -343,7 +343,7 @@ def test_device_is_in_doubt_if_rebuilt_index_lacks_records(tmp_path: Path) -> No
         if offset < len(content):
             break
     segment.write_bytes(content[:offset] + b"?" * 60 + content[offset + 60 :])
-    code, report = told(data, "--rebuild", path.name)
+    code, report = run_fsck(data, "--rebuild", path.name)
     assert code == 1
     assert report["counts"]["log"] == 1
 
@@ -359,12 +359,12 @@ def test_device_in_use_is_not_checked_or_rebuilt(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
     stored(data)
     with offline.locked(data / "devices" / "d2"):
-        code, report = told(data)
+        code, report = run_fsck(data)
         assert code == 1
         assert report["counts"]["away"] >= 1
         result = CliRunner().invoke(fsck, ["--data", str(data), "--rebuild", "d2"])
         assert result.exit_code == 1
-    assert told(data)[0] == 0
+    assert run_fsck(data)[0] == 0
 
 
 def test_every_kind_of_finding_is_explained() -> None:
@@ -390,7 +390,7 @@ def test_truncated_log_is_reported_even_after_rebuild(tmp_path: Path, trusted: b
         shutil.rmtree(path / "index")
     os.truncate(segment, size // 2)
     for options in ((), ("--rebuild", "d1")):
-        code, report = told(data, *options)
+        code, report = run_fsck(data, *options)
         assert code == 1
         assert "log" in {finding["kind"] for finding in report["findings"]}
     opened = Device(RealEnv(), RealDisk(path), LmdbIndex(path / "index"), read_identity(path))

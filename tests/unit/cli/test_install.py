@@ -29,10 +29,10 @@ from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, doors_of
 from ring.device import Device
 from ring.store import RingStore, local_devices
-from tests.unit.noded.cluster import add_node, make_keeper
+from tests.unit.noded.cluster import add_node, create_primary
 
 
-def made(data: Path, *devices: str, region: str = REGION) -> Installation:
+def install_cloud(data: Path, *devices: str, region: str = REGION) -> Installation:
     installation = Installation(data)
     install(
         installation,
@@ -68,7 +68,7 @@ def test_policies_follow_the_number_of_devices(count, replicas, coded) -> None:
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 6])
 def test_ring_contains_all_devices(tmp_path: Path, count: int) -> None:
     """Each device has its own directory and storage node."""
-    installation = made(tmp_path / "cloud", str(count))
+    installation = install_cloud(tmp_path / "cloud", str(count))
     epoch = RingStore(installation.ring).current()
     assert epoch is not None
     assert [device.id for device in epoch.devices] == list(range(count))
@@ -86,7 +86,7 @@ def test_devices_may_be_directories(tmp_path: Path) -> None:
     for disk in disks:
         disk.mkdir()
     device_args = split((f"{disks[0]},{disks[1]}", str(disks[2])))
-    installation = made(tmp_path / "cloud", *device_args)
+    installation = install_cloud(tmp_path / "cloud", *device_args)
     assert [device.path for device in local_devices(installation)] == list(map(str, disks))
     check_same_devices(installation, device_args)
     with pytest.raises(Conflict, match="other devices"):
@@ -100,7 +100,7 @@ def test_devices_may_be_directories(tmp_path: Path) -> None:
 def test_invalid_devices_are_rejected(tmp_path: Path, devices, code) -> None:
     """The data directory is not created."""
     with pytest.raises(Refused) as caught:
-        made(tmp_path / "cloud", *devices)
+        install_cloud(tmp_path / "cloud", *devices)
     assert caught.value.code == code
     assert not (tmp_path / "cloud").exists()
 
@@ -116,16 +116,16 @@ def test_non_empty_directory_is_rejected_as_new_device(tmp_path: Path) -> None:
     """The storage node would otherwise reject it after the cloud was created."""
     (tmp_path / "disk" / "photos").mkdir(parents=True)
     with pytest.raises(Refused, match="not empty"):
-        made(tmp_path / "cloud", str(tmp_path / "disk"))
+        install_cloud(tmp_path / "cloud", str(tmp_path / "disk"))
     assert not (tmp_path / "cloud").exists()
 
 
 def test_partial_installation_is_not_overwritten(tmp_path: Path) -> None:
     """A ring without a config file may belong to data that is still needed."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     (installation.data / "config.json").unlink()
     with pytest.raises(Conflict, match="remove it"):
-        made(tmp_path / "cloud", "1")
+        install_cloud(tmp_path / "cloud", "1")
 
 
 def test_node_name_is_valid_in_the_ring() -> None:
@@ -139,16 +139,16 @@ def test_node_name_is_valid_in_the_ring() -> None:
 )
 def test_first_start_options_cannot_change_later(tmp_path: Path, named: dict[str, object]) -> None:
     """An option that would have no effect is rejected, and the error names it."""
-    config = made(tmp_path / "cloud", "1").config()
+    config = install_cloud(tmp_path / "cloud", "1").config()
     with pytest.raises(Conflict, match=f"--{next(iter(named)).replace('_', '-')}"):
         check_same_settings(config, named)
 
 
 def test_region_name_is_configurable_and_validated(tmp_path: Path) -> None:
     """The name appears in signatures and in the catalog, so its format is limited."""
-    assert made(tmp_path / "cloud", "1", region="eu-home-1").config().region == "eu-home-1"
+    assert install_cloud(tmp_path / "cloud", "1", region="eu-home-1").config().region == "eu-home-1"
     with pytest.raises(Refused, match="letters"):
-        made(tmp_path / "other", "1", region="a/b")
+        install_cloud(tmp_path / "other", "1", region="a/b")
     assert not (tmp_path / "other").exists()
 
 
@@ -158,14 +158,14 @@ def elsewhere(listen: str) -> dict[str, object]:
 
 def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
     """Other nodes would still use the old address."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     old = doors_of(installation.config())
     new_address = elsewhere("127.0.0.2")
     move(installation, new_address)
     config = installation.config()
     assert {name: getattr(config, name) for name in new_address} == new_address
     assert set(config.former) == set(old)
-    primary, home = make_keeper(tmp_path / "keeper"), elsewhere("127.0.0.2")
+    primary, home = create_primary(tmp_path / "keeper"), elsewhere("127.0.0.2")
     move(primary, home)
     assert is_alone(primary, primary.config())
     add_node(primary, tmp_path / "beta", "beta")
@@ -177,7 +177,7 @@ def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
 
 def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:
     """The error advises stopping the cloud, rather than ignoring the option."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     check_unchanged(installation, {"object_port": 8080, "proxies": None}, {})
     for options in ({"object_port": 8081}, {"proxies": 7}, {"listen": "127.0.0.2"}):
         with pytest.raises(Conflict, match="stop the cloud first"):
@@ -186,7 +186,7 @@ def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:
 
 def test_database_url_can_change_but_not_its_backend(tmp_path: Path) -> None:
     """This allows correcting a wrong password after a failed first start."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     old, new = (f"postgresql+asyncpg://cloud:{password}@db/cloud" for password in ("old", "new"))
     with pytest.raises(Conflict, match="--database"):
         check_same_settings(installation.config(), {"database": old})
@@ -216,7 +216,7 @@ def test_invalid_up_options_fail_with_a_short_message(
 
 def test_first_start_options_can_be_repeated(tmp_path: Path) -> None:
     """A service file passes the same options at every start."""
-    config = made(tmp_path / "cloud", "1").config()
+    config = install_cloud(tmp_path / "cloud", "1").config()
     check_same_settings(config, {"name": config.node, "zone": 1})
 
 
@@ -234,7 +234,7 @@ def test_port_in_use_leaves_no_data_directory(tmp_path: Path, command: str) -> N
 
 def test_ring_add_requires_a_usable_new_directory(tmp_path: Path) -> None:
     """A directory that cannot be created, or is already a device, is rejected."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
 
     def add(path: Path | str) -> str:
         words = ["ring", "add", "--data", str(installation.data), "--path", str(path)]
@@ -253,7 +253,7 @@ def test_devices_move_with_the_data_directory(tmp_path: Path, copied: bool) -> N
     paths = [old / "devices" / "d0", old / "fast" / "one", elsewhere]
     for path in paths:
         path.mkdir(parents=True)
-    made(old, *map(str, paths))
+    install_cloud(old, *map(str, paths))
     for path in paths:
         (path / IDENTITY).write_text("{}")
     if copied:
@@ -268,7 +268,7 @@ def test_devices_move_with_the_data_directory(tmp_path: Path, copied: bool) -> N
 
 def test_start_or_stop_in_progress_is_waited_for(tmp_path: Path) -> None:
     """A supervisor that is stopping does not count as a running cloud."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     assert installation.settled()
     command = [sys.executable, "-c", "input()", "cli.supervisor", "--data", str(installation.data)]
     with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
@@ -287,12 +287,12 @@ def test_start_or_stop_in_progress_is_waited_for(tmp_path: Path) -> None:
 
 def test_cloud_with_lost_config_is_not_reinstalled(tmp_path: Path) -> None:
     """Advising the operator to remove the ring would lead to losing the secrets too."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     installation.known.mkdir()
     secrets = installation.secrets()
     (installation.data / "config.json").unlink()
     for _ in ("with its ring", "without"):
         with pytest.raises(Conflict, match="put that back"):
-            made(installation.data, "1")
+            install_cloud(installation.data, "1")
         shutil.rmtree(installation.ring, ignore_errors=True)
     assert installation.secrets() == secrets

@@ -26,7 +26,7 @@ from cli.ownership import check_ours, hand_over
 from core.errors import Refused
 from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
-from tests.unit.cli.test_install import made
+from tests.unit.cli.test_install import install_cloud
 
 SOMEBODY = 65534
 
@@ -44,7 +44,7 @@ def installation(tmp_path: Path) -> Installation:
 
 
 @contextlib.contextmanager
-def somebody() -> Iterator[None]:
+def as_unprivileged_user() -> Iterator[None]:
     os.seteuid(SOMEBODY)
     try:
         yield
@@ -81,7 +81,7 @@ def test_directory_without_device_identity_is_not_handed_over(tmp_path: Path) ->
     device, home = tmp_path / "disk", tmp_path / "home"
     for directory in (device, home):
         directory.mkdir()
-    cloud = made(tmp_path / "cloud", str(device), str(home))
+    cloud = install_cloud(tmp_path / "cloud", str(device), str(home))
     name = cloud.config().installation
     (device / IDENTITY).write_text(f'{{"device": 0, "installation": "{name}"}}')
     for directory in (device, home):
@@ -136,13 +136,13 @@ def test_advice_uses_the_command_name_on_the_path(
 def test_unwritable_disk_is_rejected() -> None:
     """An example is a disk that root mounted for another user's cloud."""
     check_writable(Path("/usr"))
-    with somebody(), pytest.raises(Refused, match="chown"):
+    with as_unprivileged_user(), pytest.raises(Refused, match="chown"):
         check_writable(Path("/usr"))
 
 
 def test_permission_error_is_reported_in_one_line(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
-    with somebody():
+    with as_unprivileged_user():
         done = CliRunner().invoke(main, ["status", "--data", str(tmp_path / "cloud")])
     assert done.exit_code == 1
     assert "sudo ringstack status" in done.output
@@ -175,7 +175,7 @@ def test_command_for_root_cloud_reruns_with_sudo(
 
 def test_device_created_by_root_belongs_to_the_cloud_owner(tmp_path: Path) -> None:
     """A later start without root needs it. An existing directory keeps its owner."""
-    cloud, new, old = made(tmp_path / "cloud", "1"), tmp_path / "new", tmp_path / "old"
+    cloud, new, old = install_cloud(tmp_path / "cloud", "1"), tmp_path / "new", tmp_path / "old"
     os.chown(cloud.data, SOMEBODY, SOMEBODY)
     old.mkdir()
     for path in (new, old):
@@ -199,7 +199,7 @@ def test_venv_installed_by_root_belongs_to_the_clone_owner(tmp_path: Path, stamp
 
 def test_advice_names_a_command_on_sudos_path() -> None:
     """Before `make install`, sudo's PATH does not contain `ringstack`."""
-    with somebody():
+    with as_unprivileged_user():
         advice = compute_prerequisites.missing()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
     assert shutil.which(program, path=str(compute_prerequisites.INSTALLED.parent))

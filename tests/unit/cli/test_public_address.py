@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from cli.cloud import self_signed
 from cli.cloud.env import near_variables, variables
 from cli.cloud.init_data_dir import install
-from cli.cloud.public_address import keep_own_certificate, public_options, settings_of
+from cli.cloud.public_address import public_options, refresh_self_signed_certificate, settings_of
 from cli.cloud.up import move
 from cli.main import main
 from core.errors import Refused
@@ -32,7 +32,7 @@ def cloud(tmp_path: Path) -> Installation:
 def change(cloud: Installation, **options: object) -> dict[str, str]:
     """Apply `up` options and return the resulting client environment."""
     move(cloud, settings_of(cloud, **options))
-    keep_own_certificate(cloud)
+    refresh_self_signed_certificate(cloud)
     return variables(cloud, cloud.secrets())
 
 
@@ -94,7 +94,7 @@ def test_certificate_symlinks_are_not_resolved(tmp_path: Path) -> None:
     """Renewal tools repoint the link, so it must be followed on each use."""
     names = ["--certificate", "--certificate-key"]
     targets = [tmp_path / f"{name}-1" for name in names]
-    self_signed.make(*targets, ["a"], dt.datetime.now(dt.UTC))
+    self_signed.ensure_certificate(*targets, ["a"], dt.datetime.now(dt.UTC))
     for name in names:
         (tmp_path / name).symlink_to(f"{name}-1")
 

@@ -15,7 +15,7 @@ from ring.build import next_epoch
 from ring.epoch import Epoch
 from ring.goal import Goal, Throttle
 from ring.store import RingStore
-from tests.unit.noded.cluster import add_node, make_keeper
+from tests.unit.noded.cluster import add_node, create_primary
 
 
 class Operator:
@@ -337,7 +337,7 @@ def test_an_erasure_policy_may_name_its_codec() -> None:
 
 def test_ring_is_readable_on_all_nodes_but_changed_on_primary(tmp_path: Path) -> None:
     """On another node, the error names the primary node."""
-    alpha = make_keeper(tmp_path / "alpha")
+    alpha = create_primary(tmp_path / "alpha")
     beta = add_node(alpha, tmp_path / "beta", "beta")
     other = Operator(beta.data)
     assert other.json("status")["staged"] == []
@@ -348,7 +348,7 @@ def test_ring_is_readable_on_all_nodes_but_changed_on_primary(tmp_path: Path) ->
 
 def test_plan_warns_that_two_machines_cannot_lose_a_node(tmp_path: Path) -> None:
     """There is no such warning for one or three machines."""
-    alpha = make_keeper(tmp_path / "alpha")
+    alpha = create_primary(tmp_path / "alpha")
     operator = Operator(alpha.data)
     assert operator.json("plan")["cannot_lose"] == []
     add_node(alpha, tmp_path / "beta", "beta")
@@ -376,7 +376,7 @@ def test_unstage_discards_staged_changes(operator: Operator) -> None:
 
 def test_replace_is_rejected_while_old_device_is_mounted(tmp_path: Path) -> None:
     """The new device could never start in that directory, even if the cloud is down."""
-    installation = make_keeper(tmp_path / "cloud")
+    installation = create_primary(tmp_path / "cloud")
     operator, mark = Operator(installation.data), installation.devices / "d1" / IDENTITY
     mark.parent.mkdir(parents=True)
     mark.touch()
@@ -387,7 +387,7 @@ def test_replace_is_rejected_while_old_device_is_mounted(tmp_path: Path) -> None
 
 
 def test_follow_fails_if_the_cloud_is_not_running(tmp_path: Path) -> None:
-    installation = make_keeper(tmp_path / "cloud")
+    installation = create_primary(tmp_path / "cloud")
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, 1, 0, 0))
     assert "ringstack up" in Operator(installation.data).fails("follow")

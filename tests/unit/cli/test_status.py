@@ -27,7 +27,7 @@ from core.errors import Refused
 from core.installation import Installation
 from core.runtime import netns
 from core.runtime.daemon_state import STOPPED, DaemonState
-from tests.unit.cli.test_install import made
+from tests.unit.cli.test_install import install_cloud
 
 
 def invoke(*arguments: str, exit_code: int = 0) -> str:
@@ -159,7 +159,7 @@ def test_supervisor_names_daemons_that_do_not_serve(tmp_path: Path) -> None:
 
 
 @contextlib.contextmanager
-def looks_like(name: str, *words: str, code: str = "") -> Iterator[int]:
+def fake_process(name: str, *words: str, code: str = "") -> Iterator[int]:
     """Start a process with this command line, let it run `code`, and yield its PID."""
     command = [name, "-c", f"import os\n{code}\nprint(flush=True)\nos.read(0, 1)", *words]
     pipe = subprocess.PIPE
@@ -175,7 +175,7 @@ def test_running_cloud_is_found_through_any_path_to_it(tmp_path: Path) -> None:
     installation.run.mkdir(parents=True)
     (tmp_path / "link").symlink_to(installation.data)
     words = ("cli.supervisor", "--data", str(installation.data))
-    with looks_like("python", *words, code=f"lock = open('{installation.run}/lock', 'w')") as pid:
+    with fake_process("python", *words, code=f"lock = open('{installation.run}/lock', 'w')") as pid:
         installation.pid_file.write_text(f"{pid}\n")
         shutil.copytree(installation.data, tmp_path / "copy")
         for name, runs in (("link", True), ("copy/../cloud", True), ("copy", False)):
@@ -191,15 +191,15 @@ def test_helper_process_is_listed_once(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
     fork = "if not os.fork(): os.read(0, 1); os._exit(0)"
     with (
-        looks_like("libvirtd", f"{data}/libvirtd.pid", code=fork) as pid,
-        looks_like("libvirtd", f"{data}-2/libvirtd.pid"),
+        fake_process("libvirtd", f"{data}/libvirtd.pid", code=fork) as pid,
+        fake_process("libvirtd", f"{data}-2/libvirtd.pid"),
     ):
         assert helpers_of(Installation(data)) == [("libvirtd", pid)]
 
 
 def test_in_memory_hosts_require_the_supervisors_user(tmp_path: Path) -> None:
-    installation = made(tmp_path / "cloud", "1")
-    with looks_like("python", "cli.supervisor", "--data", str(installation.data)) as pid:
+    installation = install_cloud(tmp_path / "cloud", "1")
+    with fake_process("python", "cli.supervisor", "--data", str(installation.data)) as pid:
         installation.pid_file.write_text(f"{pid}\n")
         check_rights(installation, os.geteuid())
         with pytest.raises(Refused, match="sudo"):
@@ -207,7 +207,7 @@ def test_in_memory_hosts_require_the_supervisors_user(tmp_path: Path) -> None:
 
 
 def test_supervisor_stopped_during_startup_reports_no_failure(tmp_path: Path) -> None:
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     reader, writer = os.pipe()
 
     async def stopped() -> None:
@@ -224,13 +224,13 @@ def test_supervisor_stopped_during_startup_reports_no_failure(tmp_path: Path) ->
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes a namespace")
 def test_down_cleans_up_after_a_killed_supervisor(tmp_path: Path) -> None:
     """Guests and networks outlive the supervisor, and nothing else would stop them."""
-    installation = made(tmp_path / "cloud", "1")
+    installation = install_cloud(tmp_path / "cloud", "1")
     host = netns.host_namespace(installation)
     asyncio.run(netns.ensure(host))
     try:
         assert invoke("down", "--data", str(installation.data)).endswith("stopped\n")
-        assert not netns.named(host)
+        assert not netns.list_namespaces(host)
     finally:
-        for name in netns.named(host):
+        for name in netns.list_namespaces(host):
             asyncio.run(netns.remove(name))
     assert invoke("down", "--data", str(installation.data)) == "not running\n"

@@ -26,7 +26,7 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from tests.support.small_disk import fill, small_disk
-from tests.unit.cli.test_install import elsewhere, made
+from tests.unit.cli.test_install import elsewhere, install_cloud
 
 
 def test_free_port_is_below_the_ephemeral_range() -> None:
@@ -42,12 +42,12 @@ def test_an_address_of_another_machine_is_an_error() -> None:
 
 
 def alone(data: Path) -> Installation:
-    installation = made(data, "3")
+    installation = install_cloud(data, "3")
     move(installation, elsewhere("127.0.0.1"))
     return installation
 
 
-def known_at(installation: Installation) -> set[str]:
+def configured_hosts(installation: Installation) -> set[str]:
     """Return the hosts in the config, membership list, ring and draft ring."""
     store = RingStore(installation.ring)
     epoch = store.current()
@@ -88,11 +88,11 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
     installation = alone(tmp_path / "cloud")
     for host in ("127.0.0.2", "127.0.0.3"):
         change(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
-        assert known_at(installation) == {f"tls:{host}"}
+        assert configured_hosts(installation) == {f"tls:{host}"}
     with pytest.raises(Conflict, match="--plain-links"):
         check_unchanged(installation, {"plain_links": True}, {})
     change(installation, {}, None, plain_links=True)
-    assert known_at(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
+    assert configured_hosts(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
 
 
 KILLED = """
@@ -122,7 +122,7 @@ def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) ->
         if installation.config().cluster_listen is None:
             assert RingStore(installation.ring).numbers() == [1]
         else:
-            assert known_at(installation) == {"tls:127.0.0.2"}
+            assert configured_hosts(installation) == {"tls:127.0.0.2"}
         if not done.returncode:
             break
     assert write > 3
@@ -183,7 +183,7 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     """With another name, it would serve no device or fork the ring's epoch."""
     for letter in "abc":
         (tmp_path / letter).mkdir()
-    installation = made(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
+    installation = install_cloud(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
     move(installation, elsewhere("127.0.0.1"))
     if opened:
         change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)

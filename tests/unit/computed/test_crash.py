@@ -25,12 +25,12 @@ def claims(site: ComputeHarness) -> int:
     return int(body["hypervisor_statistics"]["vcpus_used"])
 
 
-def check_one(site: ComputeHarness, name: str, *, volumes: int = 1) -> None:
+def check_running(site: ComputeHarness, name: str, *, volumes: int = 1) -> None:
     """Assert that a server is active with exactly the expected resources."""
     row = site.show(name)
     assert (row["status"], row["OS-EXT-STS:task_state"]) == ("ACTIVE", None), row
     assert machine_count(site) == 1
-    assert len(site.volumes.held) == volumes
+    assert len(site.volumes.all_volumes) == volumes
     assert [attachment[2] for attachment in site.volumes.attachments.values()] == [
         "attached"
     ] * volumes
@@ -50,7 +50,7 @@ def each_step(site: ComputeHarness, begin: Callable[[], str], check: Callable[[s
     for step in range(1, STEPS_MAX):
         name = begin()
         died = site.die_at(step)
-        site.settle()
+        site.run_until_idle()
         check(name)
         if not died:
             return step - 1
@@ -59,15 +59,15 @@ def each_step(site: ComputeHarness, begin: Callable[[], str], check: Callable[[s
 
 def remove(site: ComputeHarness, name: str) -> None:
     site.call("DELETE", f"/servers/{name}")
-    site.settle()
+    site.run_until_idle()
 
 
 def test_boot_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None:
     def check(name: str) -> None:
-        check_one(small, name)
+        check_running(small, name)
         remove(small, name)
         check_nothing(small)
-        assert small.volumes.held == {}
+        assert small.volumes.all_volumes == {}
 
     assert each_step(small, small.begin, check) >= 7
 
@@ -81,7 +81,7 @@ def test_delete_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None
     def check(name: str) -> None:
         assert small.status(name) == "gone"
         check_nothing(small)
-        assert small.volumes.held == {}
+        assert small.volumes.all_volumes == {}
 
     assert each_step(small, begin, check) >= 3
 
@@ -97,10 +97,10 @@ def test_attach_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> None
         return name
 
     def check(_: str) -> None:
-        check_one(small, name, volumes=2)
+        check_running(small, name, volumes=2)
         small.call("DELETE", f"{path}/{volume.id}")
-        small.settle()
-        assert small.volumes.held[volume.id].status == "available"
+        small.run_until_idle()
+        assert small.volumes.all_volumes[volume.id].status == "available"
 
     assert each_step(small, begin, check) >= 2
 
@@ -117,7 +117,7 @@ def test_migration_recovers_from_a_crash_at_any_step(small: ComputeHarness) -> N
     def check(_: str) -> None:
         assert small.status(name) == "VERIFY_RESIZE"
         small.act(name, "confirmResize", who="admin")
-        check_one(small, name)
+        check_running(small, name)
 
     assert each_step(small, begin, check) >= 3
 
@@ -129,7 +129,7 @@ def test_deleting_a_building_server_leaks_nothing(small: ComputeHarness) -> None
         remove(small, name)
         assert small.status(name) == "gone"
         check_nothing(small)
-        assert small.volumes.held == {}
+        assert small.volumes.all_volumes == {}
 
 
 @pytest.mark.long
@@ -141,7 +141,7 @@ def test_boot_on_unresponsive_host_fails_at_the_deadline(
     name = small.begin()
     small.die_at(6)
     small.env.advance(910)
-    small.settle(60)
+    small.run_until_idle(60)
     row = small.show(name)
     assert row["status"] == "ERROR"
     assert "could not be built" in row["fault"]["message"]
@@ -161,13 +161,13 @@ def test_boot_fails_early_when_its_host_dies(small: ComputeHarness) -> None:
                 small.service.reported.wake(name)
 
     background = small.loop.create_task(later())
-    small.settle(30)
+    small.run_until_idle(30)
     background.cancel()
     row = small.show(name)
     assert row["status"] == "ERROR"
     assert "has not reported for" in row["fault"]["message"]
     check_nothing(small)
-    assert small.volumes.held == {}
+    assert small.volumes.all_volumes == {}
 
 
 def test_hosts_are_not_considered_dead_after_a_suspend(small: ComputeHarness) -> None:

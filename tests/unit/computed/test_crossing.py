@@ -40,7 +40,7 @@ def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.settle()
+    small.run_until_idle()
 
     def unplugged() -> bool:
         disk_rows = small.volumes.do(lambda db: servers.disks_of(db, name))
@@ -56,7 +56,7 @@ def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -
         small.rest()
     assert small.status(name) == "ACTIVE"
     assert len(machine_of(small, name).disks) == 1
-    assert small.volumes.held[volume.id].status == "available"
+    assert small.volumes.all_volumes[volume.id].status == "available"
 
 
 def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) -> None:
@@ -65,11 +65,11 @@ def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) 
     path = f"/servers/{name}/os-volume_attachments"
     attachment = {"volumeId": volume.id, "delete_on_termination": True}
     small.call("POST", path, {"volumeAttachment": attachment})
-    small.settle()
+    small.run_until_idle()
     assert small.call("DELETE", f"{path}/{volume.id}").status == 202
     assert small.call("DELETE", f"/servers/{name}").status == 204
-    small.settle()
-    assert {remaining.id: remaining.status for remaining in small.volumes.held.values()} == {
+    small.run_until_idle()
+    assert {remaining.id: remaining.status for remaining in small.volumes.all_volumes.values()} == {
         volume.id: "available"
     }
 
@@ -87,14 +87,14 @@ def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end
         call_hosts()
         action = {"createImage": {"name": "kept"}}
         image_id = small.call("POST", f"/servers/{name}/action", action).body["image_id"]
-        small.wait_for(lambda: small.images.held[image_id].status == "active")
+        small.wait_for(lambda: small.images.all_images[image_id].status == "active")
     small._execute("DROP TRIGGER late")
     if end == "delete":
         assert small.call("DELETE", f"/servers/{name}").status == 204
     else:
         small.admin("POST", f"/servers/{name}/action", {"os-resetState": {"state": "active"}})
-    small.settle()
-    assert small.images.held[image_id].status == "active"
+    small.run_until_idle()
+    assert small.images.all_images[image_id].status == "active"
     assert small.volumes.snapshots == {}
 
 
@@ -109,8 +109,8 @@ def test_detach_cancels_a_pending_attach(small: ComputeHarness) -> None:
         assert small.call("DELETE", device_path).status == 202
     waiting = {job["kind"] for job in small.volumes.rows(servers.JOBS.table)}
     assert waiting == {"disk.detach", "nic.detach"}
-    small.settle()
-    assert small.volumes.held[volume.id].status == "available"
+    small.run_until_idle()
+    assert small.volumes.all_volumes[volume.id].status == "available"
     assert port_id not in small.networks.ports
     assert len(machine_of(small, name).disks) == 1
 
@@ -225,10 +225,10 @@ def test_reset_state_cancels_a_build_and_frees_its_resources(
     assert small.admin("POST", f"/servers/{name}/action", reset).status == 202
     refused = small.call("POST", f"/servers/{name}/action", {"reboot": {"type": "HARD"}})
     assert refused.status == 409
-    small.settle()
+    small.run_until_idle()
     assert small.status(name) == state.upper()
-    assert list(small.volumes.held) == [volume.id]
-    assert small.volumes.held[volume.id].status == "available"
+    assert list(small.volumes.all_volumes) == [volume.id]
+    assert small.volumes.all_volumes[volume.id].status == "available"
     assert (small.volumes.attachments, small.networks.ports) == ({}, {})
 
 
@@ -237,7 +237,7 @@ def test_reset_state_does_not_cancel_a_volume_attach(small: ComputeHarness) -> N
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     small.act(name, "os-resetState", {"state": "active"}, who="admin")
-    assert small.volumes.held[volume.id].status == "in-use"
+    assert small.volumes.all_volumes[volume.id].status == "in-use"
 
 
 def test_reset_state_leaves_one_claim_after_a_resize(small: ComputeHarness) -> None:
@@ -251,7 +251,7 @@ def test_reset_state_leaves_one_claim_after_a_resize(small: ComputeHarness) -> N
     for settles in (False, True):
         small.call("POST", f"/servers/{name}/action", {"resize": {"flavorRef": "2"}})
         if settles:
-            small.settle()
+            small.run_until_idle()
         assert claimed() == 2
         small.act(name, "os-resetState", {"state": "active"}, who="admin")
         assert (small.status(name), claimed()) == ("ACTIVE", 1)
@@ -265,7 +265,7 @@ def test_second_reboot_supersedes_the_first(small: ComputeHarness) -> None:
         action = {"reboot": {"type": kind}}
         assert small.call("POST", f"/servers/{name}/action", action).status == 202
     assert small.run(small._pending()) == 1
-    small.settle()
+    small.run_until_idle()
     assert small.status(name) == "ACTIVE"
     done = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
     assert [entry["message"] for entry in done if entry["action"] == "reboot"] == [None, "Error"]
@@ -316,7 +316,7 @@ def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
     async def start() -> list[str]:
         work = {"subject_id": name, "kind": "server.power", "parameters": {}}
         small.database.write = write  # type: ignore[method-assign]
-        await ServerJob(small.service, work).wish("running", "start")
+        await ServerJob(small.service, work).request_power_state("running", "start")
         async with small.database.read() as db:
             return [entry["kind"] for entry in (await servers.get(db, name))["orders"]]
 
@@ -337,7 +337,7 @@ def test_reset_state_ends_a_resize_and_keeps_one_claim(
     action = {"resize": {"flavorRef": "2"}}
     assert small.call("POST", f"/servers/{name}/action", action).status == 202
     if resized:
-        small.settle()
+        small.run_until_idle()
         assert small.status(name) == "VERIFY_RESIZE"
     assert claimed(small) == 2
     small.act(name, "os-resetState", {"state": "active"}, who="admin")
@@ -361,7 +361,7 @@ def test_reboot_leaves_rescue_mode_after_reset_state(small: ComputeHarness) -> N
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
     assert machine_of(small, name).domain.disks == original_disks
-    assert len(small.volumes.held) == 1
+    assert len(small.volumes.all_volumes) == 1
 
 
 def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(small: ComputeHarness) -> None:
@@ -378,7 +378,7 @@ def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(small: ComputeHarnes
     assert machine_of(small, name).domain.disks == original_disks
     assert machine_of(small, name).domain.firmware == ""
     assert small.show(name)["image"]["id"] == IMAGE
-    assert len(small.volumes.held) == 1
+    assert len(small.volumes.all_volumes) == 1
 
 
 @pytest.mark.parametrize("state", ["active", "error"])
@@ -392,7 +392,7 @@ def test_shelved_server_can_be_unshelved_after_reset_state(
     assert small.act(name, "unshelve").status == 202
     assert small.status(name) == "ACTIVE"
     assert machine_of(small, name).power == "running"
-    assert [image.name for image in small.images.held.values()] == ["tiny"]
+    assert [image.name for image in small.images.all_images.values()] == ["tiny"]
 
 
 def boot_together(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
@@ -427,11 +427,11 @@ def test_second_concurrent_boot_with_same_volume_is_rejected(
     disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}
     first, second = boot_together(small, disk, {**disk, "delete_on_termination": True})
     assert (first.status, second.status) == (202, 409)
-    small.settle()
+    small.run_until_idle()
     (server,) = small.call("GET", "/servers/detail").body["servers"]
-    assert (server["status"], small.volumes.held[volume.id].status) == ("ACTIVE", "in-use")
+    assert (server["status"], small.volumes.all_volumes[volume.id].status) == ("ACTIVE", "in-use")
     assert small.call("DELETE", f"/servers/{server['id']}").status == 204
-    small.settle()
-    assert {remaining.id: remaining.status for remaining in small.volumes.held.values()} == {
+    small.run_until_idle()
+    assert {remaining.id: remaining.status for remaining in small.volumes.all_volumes.values()} == {
         volume.id: "available"
     }

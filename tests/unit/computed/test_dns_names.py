@@ -39,7 +39,7 @@ def test_ports_follow_the_host_name_unless_their_owner_renamed_them(small: Compu
     small.act(server_id, "unshelve")
     assert (small.status(server_id), names()) == ("ACTIVE", ["alias", "rebuilt"])
     small.call("DELETE", f"/servers/{server_id}/os-interface/{own_port}")
-    small.settle()
+    small.run_until_idle()
     assert small.call("GET", f"/ports/{own_port}", **NEUTRON).body["port"]["dns_name"] == ""
 
 
@@ -65,5 +65,5 @@ def test_invalid_host_names_from_older_releases_are_not_published(
     for attachment in ({"port_id": create_port(small, "")}, {"net_id": NETWORK}):
         body = {"interfaceAttachment": attachment}
         assert small.call("POST", f"/servers/{server_id}/os-interface", body).status == 200
-        small.settle()
+        small.run_until_idle()
     assert [port["dns_name"] for port in ports_of(small, server_id)] == ["", ""]

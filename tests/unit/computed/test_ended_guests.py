@@ -27,7 +27,7 @@ def site(tmp_path: Path) -> Iterator[AgentSite]:
     site.close()
 
 
-def found(site: AgentSite, power: str) -> tuple[str, Machine]:
+def boot_with_power(site: AgentSite, power: str) -> tuple[str, Machine]:
     """Boot a server, set its machine's power state and reset the call counters."""
     server = site.boot()["id"]
     machine = site.fake.machines[server]
@@ -40,7 +40,7 @@ def found(site: AgentSite, power: str) -> tuple[str, Machine]:
 def test_crashed_guest_restarts_but_powered_off_guest_does_not(
     site: AgentSite, power: str, after: str
 ) -> None:
-    _, machine = found(site, power)
+    _, machine = boot_with_power(site, power)
     site.start()
     site.wait(10)
     assert machine.power == after
@@ -61,7 +61,7 @@ def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentSite) -> None:
 
 
 def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentSite) -> None:
-    _, machine = found(site, CRASHED)
+    _, machine = boot_with_power(site, CRASHED)
     site.start()
     for _ in range(600):
         site.wait(1)
@@ -72,7 +72,7 @@ def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentSite) ->
 
 def test_guest_starts_as_soon_as_its_disks_are_available(site: AgentSite) -> None:
     """Storage can be slow after a power cut. A failed start does not count as a crash."""
-    _, machine = found(site, CRASHED)
+    _, machine = boot_with_power(site, CRASHED)
     site.fake.failing["start"] = Unavailable("Away", "the disk is not served yet")
     site.start()
     site.wait(90)
@@ -120,7 +120,7 @@ def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
 
 def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None:
     """After a power cut, the hypervisor reports the stopped machine as crashed."""
-    server, machine = found(site, RUNNING)
+    server, machine = boot_with_power(site, RUNNING)
     site.act(server, "os-stop")
     machine.power = CRASHED
     site.start()
@@ -130,26 +130,26 @@ def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None
 
 def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
     """A guest that ignored a soft reboot still gets its grace period on a later stop."""
-    (server, machine), verbs = found(site, RUNNING), site.fake.verbs
+    (server, machine), verbs = boot_with_power(site, RUNNING), site.fake.verbs
     site.fake.deaf = {server}
     site.start()
     for kind in ("SOFT", "HARD"):
-        site.ask(server, "reboot", {"type": kind})
+        site.start_action(server, "reboot", {"type": kind})
         site.wait(5)
     assert (verbs["shutdown"], verbs["stop"]) == (1, 1)
     site.fake.deaf.clear()
     site.wait(120)
-    site.ask(server, "os-stop")
+    site.start_action(server, "os-stop")
     site.wait(5)
     assert (machine.power, verbs["shutdown"], verbs["stop"]) == (STOPPED, 2, 1)
 
 
 def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> None:
     """Completed orders are saved once there is space, and none is repeated meanwhile."""
-    server, machine = found(site, RUNNING)
+    server, machine = boot_with_power(site, RUNNING)
     site.orders_file, site.line.lost = tmp_path / "state" / "orders.json", {"POST"}
     site.start()
-    site.ask(server, "reboot", {"type": "HARD"})
+    site.start_action(server, "reboot", {"type": "HARD"})
     site.wait(5)  # The API keeps requesting the reboot.
     site.line.lost = set()
     site.wait(2)
@@ -170,10 +170,10 @@ def test_grace_period_starts_when_shutdown_is_delivered(site: AgentSite) -> None
         def obey(self, server_id: str) -> None:
             self.machines[server_id].power = STOPPED
 
-    server, machine = found(site, RUNNING)
+    server, machine = boot_with_power(site, RUNNING)
     site.fake = Late(site.env, CAPACITY)
     site.fake.machines[server] = machine
     site.start()
-    site.ask(server, "os-stop")
+    site.start_action(server, "os-stop")
     site.wait(100)
     assert (machine.power, site.fake.verbs["stop"]) == (STOPPED, 0)

@@ -49,7 +49,7 @@ def test_uefi_variables_survive_shelving(site: ComputeHarness, name: str) -> Non
     site.act(name, "unshelve")
     assert file_of(site, name).read_bytes() == VARIABLES
     site.call("DELETE", f"/servers/{name}")
-    site.settle()
+    site.run_until_idle()
     assert site.volumes.do(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
 
 

@@ -108,7 +108,7 @@ def test_ec2_tree(shared: ComputeHarness, server: str) -> None:
 def test_device_tags_random_seed_and_vendor_data(shared: ComputeHarness, server: str) -> None:
     first, second = (get(shared, server, "openstack/latest/meta_data.json").body for _ in range(2))
     disk, nic = first["devices"]
-    assert (disk["tags"], disk["serial"] in shared.volumes.held) == (["db"], True)
+    assert (disk["tags"], disk["serial"] in shared.volumes.all_volumes) == (["db"], True)
     assert (nic["tags"], nic["vf_trusted"]) == (["front"], False)
     assert len(base64.b64decode(first["random_seed"])) == 512
     assert first["random_seed"] != second["random_seed"]

@@ -33,10 +33,10 @@ def test_server_boot_and_delete_leak_no_resources(
     usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 1
     assert site.call("DELETE", f"/servers/{row['id']}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert site.status(row["id"]) == "gone"
     assert machines(site) == {}
-    assert (site.volumes.held, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
+    assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
     usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 0
 
@@ -92,7 +92,7 @@ def test_address_exhaustion_releases_all_resources(site: ComputeHarness) -> None
     row = site.boot()
     assert row["status"] == "ERROR"
     assert "No more IP addresses" in row["fault"]["message"]
-    assert (site.volumes.held, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
+    assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
     assert machines(site) == {}
 
 
@@ -103,13 +103,13 @@ def test_volume_attach_and_detach(small: ComputeHarness) -> None:
     reply = small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     assert reply.status == 200
     assert reply.body["volumeAttachment"]["device"] == "/dev/vdb"
-    small.settle()
-    assert small.volumes.held[volume.id].status == "in-use"
+    small.run_until_idle()
+    assert small.volumes.all_volumes[volume.id].status == "in-use"
     fake = next(fake for fake in small.fakes.values() if name in fake.machines)
     assert len(fake.machines[name].disks) == 2
     assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-    small.settle()
-    assert small.volumes.held[volume.id].status == "available"
+    small.run_until_idle()
+    assert small.volumes.all_volumes[volume.id].status == "available"
     assert len(fake.machines[name].disks) == 1
 
 
@@ -118,11 +118,11 @@ def test_interface_attach_and_detach(small: ComputeHarness) -> None:
     path = f"/servers/{name}/os-interface"
     reply = small.call("POST", path, {"interfaceAttachment": {"net_id": NETWORK}})
     assert reply.status == 200
-    small.settle()
+    small.run_until_idle()
     assert len(small.show(name)["addresses"]["private"]) == 2
     port_id = reply.body["interfaceAttachment"]["port_id"]
     assert small.call("DELETE", f"{path}/{port_id}").status == 202
-    small.settle()
+    small.run_until_idle()
     assert port_id not in small.networks.ports
     assert len(small.show(name)["addresses"]["private"]) == 1
 
@@ -154,10 +154,10 @@ def test_a_larger_flavor_enlarges_the_disk(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "resize", {"flavorRef": "9"})
     assert small.status(name) == "VERIFY_RESIZE"
-    assert [volume.size_gb for volume in small.volumes.held.values()] == [7]
+    assert [volume.size_gb for volume in small.volumes.all_volumes.values()] == [7]
     small.act(name, "revertResize")
     assert small.status(name) == "ACTIVE"
-    assert [volume.size_gb for volume in small.volumes.held.values()] == [7]
+    assert [volume.size_gb for volume in small.volumes.all_volumes.values()] == [7]
 
 
 def test_resize_provides_the_flavors_ephemeral_and_swap_disks(small: ComputeHarness) -> None:
@@ -172,7 +172,9 @@ def test_resize_provides_the_flavors_ephemeral_and_swap_disks(small: ComputeHarn
         machine = next(
             fake.machines[name] for fake in small.fakes.values() if name in fake.machines
         )
-        return sorted(volume.size_gb for volume in small.volumes.held.values()), len(machine.disks)
+        return sorted(volume.size_gb for volume in small.volumes.all_volumes.values()), len(
+            machine.disks
+        )
 
     assert disk_state() == ([1, 1], 2)
     for _ in range(2):
@@ -192,7 +194,7 @@ def test_a_cold_migration_moves_a_server_and_copies_no_disk(
 ) -> None:
     row = small.boot()
     name, before = row["id"], row["OS-EXT-SRV-ATTR:host"]
-    volumes = set(small.volumes.held)
+    volumes = set(small.volumes.all_volumes)
     assert small.act(name, "migrate", given, who="admin").status == 202
     assert small.show(name)["OS-EXT-SRV-ATTR:host"] != before
     listed = small.admin("GET", f"/os-services?host={before}&binary=nova-compute").body["services"]
@@ -200,7 +202,7 @@ def test_a_cold_migration_moves_a_server_and_copies_no_disk(
     # The source host is still needed for a revert.
     assert small.admin("DELETE", service).status == 409
     assert small.act(name, "confirmResize", who="admin").status == 204
-    assert set(small.volumes.held) == volumes
+    assert set(small.volumes.all_volumes) == volumes
     assert name not in small.fakes[before].machines
 
 
@@ -214,17 +216,17 @@ def test_rescue_and_unrescue(small: ComputeHarness) -> None:
     assert len(booted) == 1
     assert small.act(name, "unrescue").status == 202
     assert small.status(name) == "ACTIVE"
-    assert len(small.volumes.held) == 1
+    assert len(small.volumes.all_volumes) == 1
 
 
 def test_rebuild_replaces_the_disk_and_keeps_the_port(small: ComputeHarness) -> None:
     name = small.boot()["id"]
-    before, ports = set(small.volumes.held), set(small.networks.ports)
+    before, ports = set(small.volumes.all_volumes), set(small.networks.ports)
     assert small.act(name, "rebuild", {"imageRef": IMAGE, "name": "new"}).status == 202
     row = small.show(name)
     assert (row["status"], row["name"]) == ("ACTIVE", "new")
-    assert not before & set(small.volumes.held)
-    assert len(small.volumes.held) == 1
+    assert not before & set(small.volumes.all_volumes)
+    assert len(small.volumes.all_volumes) == 1
     assert set(small.networks.ports) == ports
 
 
@@ -243,7 +245,7 @@ def test_virtual_hardware_follows_image_properties(small: ComputeHarness) -> Non
 
     assert hardware() == ("sata", "sda", "e1000", "/dev/sda")
     assert small.act(name, "rebuild", {"imageRef": IMAGE}).status == 202
-    small.settle()
+    small.run_until_idle()
     assert hardware() == ("virtio", "vda", "virtio", "/dev/vda")
     reply = small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": odd}})
     assert reply.status == 400
@@ -289,7 +291,7 @@ def test_failed_rebuild_keeps_the_original_hardware(small: ComputeHarness) -> No
     small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": other}})
     assert small.show(name)["image"]["id"] == other
     small.images.change(other, status="deactivated")
-    small.settle()
+    small.run_until_idle()
     assert (small.status(name), small.show(name)["image"]["id"]) == ("ERROR", IMAGE)
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
@@ -303,27 +305,27 @@ def test_shelve_offloads_the_server_and_unshelve_restores_it(site: ComputeHarnes
     row = site.show(name)
     assert (row["status"], row["OS-EXT-SRV-ATTR:host"]) == ("SHELVED_OFFLOADED", None)
     assert machines(site) == {}
-    assert [image.name for image in site.images.held.values()] == ["tiny", "one-shelved"]
+    assert [image.name for image in site.images.all_images.values()] == ["tiny", "one-shelved"]
     assert site.act(name, "unshelve", None, version="2.60").status == 202
     assert site.status(name) == "ACTIVE"
-    assert [image.name for image in site.images.held.values()] == ["tiny"]
+    assert [image.name for image in site.images.all_images.values()] == ["tiny"]
 
 
 def test_deleting_a_shelved_server_deletes_its_image(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "shelve")
     small.call("DELETE", f"/servers/{name}")
-    small.settle()
+    small.run_until_idle()
     assert small.status(name) == "gone"
-    assert [image.name for image in small.images.held.values()] == ["tiny"]
-    assert small.volumes.held == {}
+    assert [image.name for image in small.images.all_images.values()] == ["tiny"]
+    assert small.volumes.all_volumes == {}
 
 
 def test_create_image_activates_image_and_deletes_snapshot(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     reply = small.act(name, "createImage", {"name": "kept"})
     assert reply.status == 202
-    assert small.images.held[reply.body["image_id"]].status == "active"
+    assert small.images.all_images[reply.body["image_id"]].status == "active"
     assert small.volumes.snapshots == {}
     assert small.status(name) == "ACTIVE"
 
@@ -339,13 +341,15 @@ def test_protected_backup_and_shelve_images_are_kept(small: ComputeHarness) -> N
     first = back_up()
     small.images.change(first, protected=True)
     second, third = back_up(), back_up()
-    assert small.images.held.keys() & {first, second, third} == {first, third}
+    assert small.images.all_images.keys() & {first, second, third} == {first, third}
     small.act(name, "shelve")
-    shelved = next(image.id for image in small.images.held.values() if image.name == "one-shelved")
+    shelved = next(
+        image.id for image in small.images.all_images.values() if image.name == "one-shelved"
+    )
     small.images.change(shelved, protected=True)
     small.act(name, "unshelve", None, version="2.60")
     assert small.status(name) == "ACTIVE"
-    assert shelved in small.images.held
+    assert shelved in small.images.all_images
 
 
 def test_server_with_error_extending_volume_can_migrate(
@@ -355,15 +359,15 @@ def test_server_with_error_extending_volume_can_migrate(
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.settle()
-    for volume_id in small.volumes.held:
+    small.run_until_idle()
+    for volume_id in small.volumes.all_volumes:
         small.volumes.change(volume_id, status="error_extending")
     small.act(name, "migrate", None, who="admin")
     assert small.status(name) == "VERIFY_RESIZE"
     small.act(name, "confirmResize", who="admin")
     small.act(name, "resize", {"flavorRef": "2"})
     assert small.status(name) == "VERIFY_RESIZE"
-    assert sorted(volume.size_gb for volume in small.volumes.held.values()) == [1, 2]
+    assert sorted(volume.size_gb for volume in small.volumes.all_volumes.values()) == [1, 2]
 
 
 def refuse(*_: object) -> Any:
@@ -380,7 +384,7 @@ def test_server_can_be_imaged_and_shelved_after_failed_resize(small: ComputeHarn
     assert small.status(name) == "ERROR"
     small.act(name, "reboot", {"type": "HARD"})
     image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
-    assert small.images.held[image_id].status == "active"
+    assert small.images.all_images[image_id].status == "active"
     small.act(name, "shelve")
     assert small.status(name) == "SHELVED_OFFLOADED"
 
@@ -421,10 +425,10 @@ def test_server_can_attach_and_shelve_after_failed_migration(small: ComputeHarne
     small.act(name, "os-stop")
     attachment = {"volumeAttachment": {"volumeId": volume.id}}
     assert small.call("POST", f"/servers/{name}/os-volume_attachments", attachment).status == 200
-    small.settle()
-    assert small.volumes.held[volume.id].status == "in-use"
+    small.run_until_idle()
+    assert small.volumes.all_volumes[volume.id].status == "in-use"
     small.act(name, "shelve")
-    assert [image.status for image in small.images.held.values()] == ["active", "active"]
+    assert [image.status for image in small.images.all_images.values()] == ["active", "active"]
     small.act(name, "unshelve")
     assert small.status(name) == "ACTIVE"
 
@@ -458,7 +462,7 @@ def test_address_is_not_reused_if_deleted_during_evacuation(
     small.report(next(host for host in small.fakes if host != dead))
     assert small.admin("POST", f"/servers/{name}/action", {"evacuate": {}}).status == 200
     assert small.call("DELETE", f"/servers/{name}").status == 204
-    small.settle()
+    small.run_until_idle()
     assert (small.status(name), machines(small)) == ("gone", {name: "running"})
     assert small.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
 
@@ -489,9 +493,9 @@ def test_failed_image_creation_leaves_no_snapshot(
     """This also holds if the failing attempt is the one that took the snapshot."""
     name = small.boot()["id"]
     assert small.call("POST", f"/servers/{name}/action", {action: body}).status == 202
-    (image,) = small.images.held.keys() - {IMAGE}
+    (image,) = small.images.all_images.keys() - {IMAGE}
     assert small.call("DELETE", f"/images/{image}", prefix="/image/v2").status == 204
-    small.settle()
+    small.run_until_idle()
     assert small.volumes.snapshots == {}
 
 
@@ -554,7 +558,7 @@ def test_status_stays_transitional_until_the_action_ends(small: ComputeHarness) 
         ("revertResize", None, "REVERT_RESIZE", "ACTIVE"),
     ):
         assert small.act(name, action, body).status == 202
-        steps = [(state, task) for state, task in small.seen() if task is not None]
+        steps = [(state, task) for state, task in small.recorded_states() if task is not None]
         assert {status_of(*step) for step in steps} == {meanwhile}, steps
         assert small.status(name) == after
 
@@ -588,7 +592,7 @@ def test_reboot_deadline_includes_the_images_shutdown_timeout(small: ComputeHarn
     assert small.call("POST", f"/servers/{name}/action", action).status == 202
     (job,) = small.volumes.rows(servers.JOBS.table)
     assert job["deadline_us"] - job["created_us"] > 900_000_000
-    small.settle()
+    small.run_until_idle()
     assert small.status(name) == "ACTIVE"
 
 
@@ -597,10 +601,10 @@ def test_guest_sees_an_extended_volume(small: ComputeHarness) -> None:
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
     small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.settle()
+    small.run_until_idle()
     below = small.volumes
     below.do(lambda db: below.api.extend(db, below.demo, volume.id, 3))
-    small.settle()
+    small.run_until_idle()
     machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
     assert sorted(disk.size_bytes >> 30 for disk in machine.disks.values()) == [1, 3]
     top = f"/servers/{name}/os-instance-actions"

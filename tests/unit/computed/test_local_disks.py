@@ -64,7 +64,7 @@ def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: Compu
     assert small.status(server_id) == "VERIFY_RESIZE"
     assert swap_mb(small, "vdc") == 128
     assert head(small, "vdb") == ephemeral
-    assert len(small.volumes.held) == 3
+    assert len(small.volumes.all_volumes) == 3
 
 
 def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarness) -> None:

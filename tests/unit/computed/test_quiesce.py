@@ -50,7 +50,7 @@ class Server:
         reply = self.site.act(self.id, action, {"name": "saved", **options})
         assert reply.status == 202, reply
         assert self.site.show(self.id)["OS-EXT-STS:task_state"] is None
-        image = self.site.images.held.get(reply.body["image_id"])
+        image = self.site.images.all_images.get(reply.body["image_id"])
         return "deleted" if image is None else image.status
 
 

@@ -49,7 +49,7 @@ def domain(
     )
 
 
-def wanted(*servers: DesiredServer) -> DesiredHostState:
+def desired_state(*servers: DesiredServer) -> DesiredHostState:
     return DesiredHostState("1", "host1", servers)
 
 
@@ -59,27 +59,27 @@ def verbs(steps: list[reconcile.Step]) -> list[str]:
 
 def test_new_server_is_defined_and_started() -> None:
     desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
-    steps = reconcile.steps(wanted(desired), {}, {})
+    steps = reconcile.steps(desired_state(desired), {}, {})
     assert verbs(steps) == ["define", "start"]
     assert steps[-1].order == 1
     observed = Observed("s1", RUNNING, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(wanted(desired), {"s1": observed}, {"s1": 1}) == []
+    assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
 
 def test_guest_that_powered_off_stays_off() -> None:
     desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
     observed = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(wanted(desired), {"s1": observed}, {"s1": 1}) == []
+    assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
 
 def test_only_explicitly_removed_items_are_deleted() -> None:
     """A machine or device missing from the desired state stays, as it may be unknown."""
     observed = {"s1": Observed("s1", RUNNING), "s2": Observed("s2", STOPPED)}
-    steps = reconcile.steps(wanted(DesiredServer("s2", None)), observed, {})
+    steps = reconcile.steps(desired_state(DesiredServer("s2", None)), observed, {})
     assert [(step.server_id, step.verb) for step in steps] == [("s2", "destroy")]
     observed_server = Observed("s1", RUNNING, disks=("a", "b", "c"), interfaces=("p", "q", "r"))
     desired = DesiredServer("s1", domain(), RUNNING, gone=("b", "q", "x"))
-    steps = reconcile.steps(wanted(desired), {"s1": observed_server}, {})
+    steps = reconcile.steps(desired_state(desired), {"s1": observed_server}, {})
     assert [(step.verb, step.name) for step in steps] == [
         ("detach_disk", "b"),
         ("detach_interface", "q"),
@@ -89,7 +89,7 @@ def test_only_explicitly_removed_items_are_deleted() -> None:
 def test_devices_are_detached_before_others_are_attached() -> None:
     desired = DesiredServer("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
     observed = Observed("s1", RUNNING, disks=("a", "c"), interfaces=("p",))
-    assert verbs(reconcile.steps(wanted(desired), {"s1": observed}, {})) == [
+    assert verbs(reconcile.steps(desired_state(desired), {"s1": observed}, {})) == [
         "detach_disk",
         "detach_interface",
         "attach_disk",
@@ -103,7 +103,9 @@ def test_disk_resize_waits_until_a_suspended_guest_resumes() -> None:
     steps_per_state = []
     for power, goal in ((RUNNING, SUSPENDED), (SUSPENDED, SUSPENDED), (SUSPENDED, RUNNING)):
         observed = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
-        steps = reconcile.steps(wanted(DesiredServer("s1", domain(), goal, orders)), observed, {})
+        steps = reconcile.steps(
+            desired_state(DesiredServer("s1", domain(), goal, orders)), observed, {}
+        )
         steps_per_state.append([(step.verb, step.order) for step in steps])
     assert steps_per_state == [[("suspend", 0)], [], [("resume", 0), ("resize_disk", 1)]]
 
@@ -116,8 +118,10 @@ def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
     fake.deaf.add("s1")
 
     async def run() -> None:
-        await hands.pass_once(wanted(DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))))
-        off = wanted(DesiredServer("s1", domain(), STOPPED, stop_s=60))
+        await hands.pass_once(
+            desired_state(DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),)))
+        )
+        off = desired_state(DesiredServer("s1", domain(), STOPPED, stop_s=60))
         await hands.pass_once(off)
         await hands.pass_once(off)
         assert fake.machines["s1"].power == RUNNING
@@ -133,7 +137,7 @@ def test_one_servers_fault_does_not_affect_another() -> None:
     fake = FakeHypervisor(ENV, CAPACITY)
     hands = StepExecutor(fake, lambda: 0.0, {})
     order = (Order(1, "start"),)
-    both = wanted(
+    both = desired_state(
         DesiredServer("s1", domain(), RUNNING, order),
         DesiredServer("s2", domain("s2"), RUNNING, order),
     )
@@ -162,7 +166,7 @@ def test_power_steps_precede_a_pending_detach(power: str, goal: str, kind: str, 
     orders = (Order(1, kind),) if kind else ()
     desired = DesiredServer("s1", domain(disks=()), goal, orders, gone=("a",))
     observed = Observed("s1", power, disks=("a",), interfaces=("p",))
-    assert verbs(reconcile.steps(wanted(desired), {"s1": observed}, {}))[0] == verb
+    assert verbs(reconcile.steps(desired_state(desired), {"s1": observed}, {}))[0] == verb
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
@@ -191,7 +195,7 @@ def test_steps_converge_to_the_desired_state(
     desired = DesiredServer(
         "s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone
     )
-    goal_now = wanted(desired)
+    goal_now = desired_state(desired)
     restarted = any(order.kind != "resize_disk" and order.id > done for order in orders)
     # Only the guest can release a device, and a paused guest cannot.
     assume(not gone or restarted or not power == goal == PAUSED)

@@ -17,7 +17,7 @@ from core.api.fault import Fault
 from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
-def asked(**attributes: Any) -> dict[str, Any]:
+def create_body(**attributes: Any) -> dict[str, Any]:
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": "none", **attributes}
     return {"server": {key: value for key, value in body.items() if value is not None}}
 
@@ -57,7 +57,7 @@ def asked(**attributes: Any) -> dict[str, Any]:
 def test_invalid_create_request_is_rejected(
     shared: ComputeHarness, attributes: Any, word: str
 ) -> None:
-    reply = shared.call("POST", "/servers", asked(**attributes))
+    reply = shared.call("POST", "/servers", create_body(**attributes))
     assert reply.status == 400, reply
     assert word in reply.body["badRequest"]["message"], reply
     assert shared.call("GET", "/servers").body["servers"] == []
@@ -68,7 +68,7 @@ def test_image_larger_than_the_flavor_is_rejected(small: ComputeHarness) -> None
     sent = {"uuid": IMAGE, "source_type": "image", "destination_type": "local", "boot_index": 0}
     # Clients also send the image as a block device mapping.
     for form in ({}, {"block_device_mapping_v2": [sent]}):
-        reply = small.call("POST", "/servers", asked(**form))
+        reply = small.call("POST", "/servers", create_body(**form))
         assert reply.status == 400
         assert "Flavor's disk is smaller" in reply.body["badRequest"]["message"]
 
@@ -79,35 +79,39 @@ def test_local_disks_cannot_exceed_the_flavor(small: ComputeHarness) -> None:
         sizes = {"name": flavor_id, "id": flavor_id, "ram": 64, "vcpus": 1, "disk": disk}
         sizes |= {"OS-FLV-EXT-DATA:ephemeral": ephemeral, "swap": swap}
         small.admin("POST", "/flavors", {"flavor": sizes})
-    assert small.call("POST", "/servers", asked(flavorRef="9")).status == 403
+    assert small.call("POST", "/servers", create_body(flavorRef="9")).status == 403
 
     def blank(*sizes: int, **more: Any) -> list[Any]:
         usual = {"source_type": "blank", "destination_type": "local", "boot_index": -1}
         return [{**usual, "volume_size": size, **more} for size in sizes]
 
     for disks in (blank(4), blank(2, 2), blank(1025, guest_format="swap")):
-        reply = small.call("POST", "/servers", asked(flavorRef="8", block_device_mapping_v2=disks))
+        reply = small.call(
+            "POST", "/servers", create_body(flavorRef="8", block_device_mapping_v2=disks)
+        )
         assert (reply.status, "than the instance type" in str(reply.body)) == (400, True), disks
     # The volume would be created with the service's rights.
     typed = blank(1, volume_type="others-alone")
-    reply = small.call("POST", "/servers", asked(flavorRef="8", block_device_mapping_v2=typed))
+    reply = small.call(
+        "POST", "/servers", create_body(flavorRef="8", block_device_mapping_v2=typed)
+    )
     assert (reply.status, "no volume type" in str(reply.body)) == (400, True)
     small.boot(flavorRef="8", block_device_mapping_v2=blank(1, 2))
-    assert sorted(volume.size_gb for volume in small.volumes.held.values()) == [1, 1, 1, 2]
+    assert sorted(volume.size_gb for volume in small.volumes.all_volumes.values()) == [1, 1, 1, 2]
     name = small.boot()["id"]
     small.images.change(IMAGE, min_disk=9000)
     assert small.act(name, "rescue", {}).status == 400
     small.images.change(IMAGE, min_disk=1)
     small.act(name, "rescue", {})
     assert small.status(name) == "RESCUE"
-    assert max(volume.size_gb for volume in small.volumes.held.values()) == 2
+    assert max(volume.size_gb for volume in small.volumes.all_volumes.values()) == 2
 
 
 def test_fixed_ip_in_use_returns_400(small: ComputeHarness) -> None:
     """Nova does the same, because clients would retry after a 409."""
     (first,) = small.boot()["addresses"]["private"]
     network = {"uuid": NETWORK, "fixed_ip": first["addr"]}
-    reply = small.admin("POST", "/servers", asked(networks=[network]))
+    reply = small.admin("POST", "/servers", create_body(networks=[network]))
     assert reply.status == 400, reply
     assert "in use" in reply.body["badRequest"]["message"]
 
@@ -128,7 +132,7 @@ def test_response_fields_depend_on_the_microversion(small: ComputeHarness) -> No
 def test_lists_are_filtered_and_paged(small: ComputeHarness) -> None:
     for name in ("web-1", "web-2", "db"):
         small.begin(name=name, tags=[name[:2]])
-    small.settle()
+    small.run_until_idle()
 
     def names(query: str) -> list[str]:
         return [row["name"] for row in small.call("GET", f"/servers?{query}").body["servers"]]
@@ -151,9 +155,9 @@ def test_lists_are_filtered_and_paged(small: ComputeHarness) -> None:
 
 def test_name_patterns_do_not_backtrack() -> None:
     """Matching takes linear time for any pattern."""
-    assert not Pattern("a*a*a*a*a*a*a*a*b$").found_in("a" * 255)
-    assert Pattern(r"^.*\-instance\-[0-9]+$").found_in("my-instance-42")
-    assert not Pattern(r"^.*\-instance\-[0-9]+$").found_in("my-instance-")
+    assert not Pattern("a*a*a*a*a*a*a*a*b$").search("a" * 255)
+    assert Pattern(r"^.*\-instance\-[0-9]+$").search("my-instance-42")
+    assert not Pattern(r"^.*\-instance\-[0-9]+$").search("my-instance-")
     with pytest.raises(Fault):
         Pattern("[a")
 
@@ -268,9 +272,9 @@ def test_user_created_ports_and_volumes_survive_the_server(small: ComputeHarness
         volume.id
     ]
     small.call("DELETE", f"/servers/{row['id']}")
-    small.settle()
+    small.run_until_idle()
     assert small.networks.ports[port.id].device_id == ""
-    assert small.volumes.held[volume.id].status == "available"
+    assert small.volumes.all_volumes[volume.id].status == "available"
 
 
 def test_x509_key_pairs_can_be_generated_or_imported(shared: ComputeHarness) -> None:
@@ -308,7 +312,7 @@ def test_usage_does_not_count_future_hours(small: ComputeHarness) -> None:
 def test_usage_is_paginated(small: ComputeHarness) -> None:
     """From microversion 2.40, pages are of servers regardless of their project."""
     names = [small.begin(name=name, networks="none") for name in "abc"]
-    small.settle()
+    small.run_until_idle()
     path = "/os-simple-tenant-usage"
 
     def page(query: str, version: str = "2.40", target: str = "") -> tuple[list[str], Any]:
@@ -397,10 +401,10 @@ def test_non_bootable_first_volume_is_allowed_with_an_image(small: ComputeHarnes
     """The first disk must be bootable only if there is no image, as for PXE installs."""
     disk = {"source_type": "volume", "destination_type": "volume", "boot_index": 0}
     disk["uuid"] = small.volumes.add().id
-    without = asked(block_device_mapping_v2=[disk])
+    without = create_body(block_device_mapping_v2=[disk])
     del without["server"]["imageRef"]
     assert small.call("POST", "/servers", without).status == 400
-    assert small.call("POST", "/servers", asked(block_device_mapping_v2=[disk])).status == 202
+    assert small.call("POST", "/servers", create_body(block_device_mapping_v2=[disk])).status == 202
 
 
 def test_requested_device_names_are_replaced_by_valid_ones(small: ComputeHarness) -> None:

@@ -56,7 +56,7 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
     assert small.status(new) == "gone"
     for name in small.agents:
         small.report(name)
-    small.settle()
+    small.run_until_idle()
     assert machines[new][new].power == RUNNING
     assert len(machines[old][old].disks) == 2
 
@@ -66,7 +66,7 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
 
     assert small.run(unknown_guests()) == [new]
     assert small.call("DELETE", f"/servers/{old}").status == 204
-    small.settle()
+    small.run_until_idle()
     assert old not in machines[old]
     assert new in machines[new]
 
@@ -97,7 +97,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
     small.apis[host].down = True
     assert small.call("DELETE", f"/servers/{name}").status == 204
     with small.hurry(name):  # Advance until the host is considered lost.
-        small.settle()
+        small.run_until_idle()
     assert small.status(name) == "gone"
     assert machines[name].power == RUNNING
     small.apis[host].down = False
@@ -108,10 +108,10 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
 
     assert list(small.run(remembered())) == [name]
     small.begin()  # Start other work, so that `settle` has something to wait for.
-    small.settle()
+    small.run_until_idle()
     assert name not in machines
     small.begin()
-    small.settle()
+    small.run_until_idle()
     assert name not in small.run(remembered())
 
 

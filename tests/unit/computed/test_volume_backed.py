@@ -43,7 +43,7 @@ def test_image_of_volume_backed_server_lists_snapshots_and_boots(small: ComputeH
     """
     name, root = booted(small)
     reply = small.act(name, "createImage", {"name": "saved", "metadata": {"a": "b"}})
-    image = small.images.held[reply.body["image_id"]]
+    image = small.images.all_images[reply.body["image_id"]]
     assert (image.status, image.size, image.min_disk) == ("active", 0, 0)
     assert (image.properties["bdm_v2"], image.properties["root_device_name"]) == (
         "True",
@@ -84,7 +84,7 @@ def test_disk_over_the_image_size_limit_is_rejected_immediately(small: ComputeHa
     ):
         assert (reply.status, "image_size_total" in str(reply.body)) == (400, True)
     reply = small.act(on_volumes, "createImage", {"name": "saved"})
-    assert small.images.held[reply.body["image_id"]].status == "active"
+    assert small.images.all_images[reply.body["image_id"]].status == "active"
 
 
 def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarness) -> None:
@@ -92,13 +92,13 @@ def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarn
     small.images.add(
         OTHER, name="old", properties={"hw_firmware_type": "uefi", "hw_disk_bus": "sata"}
     )
-    properties = {**small.images.held[OTHER].properties, "image_id": OTHER, "min_disk": "0"}
+    properties = {**small.images.all_images[OTHER].properties, "image_id": OTHER, "min_disk": "0"}
     root = small.volumes.add(bootable=True, image_properties=properties)
     snapshot_body = {"snapshot": {"volume_id": root.id, "name": "then"}}
     snapshot = small.call("POST", "/snapshots", snapshot_body, prefix="/volume/v3").body[
         "snapshot"
     ]["id"]
-    small.settle()
+    small.run_until_idle()
 
     def boot(kind: str, uuid: str) -> str:
         disk = {"source_type": kind, "destination_type": "volume", "uuid": uuid, "boot_index": 0}
@@ -112,8 +112,8 @@ def test_image_hardware_properties_apply_to_every_boot_source(small: ComputeHarn
         ]
         assert (domain.firmware, domain.disks[0].bus) == ("uefi", "sata"), kind
     image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
-    assert small.images.held[image_id].properties["hw_firmware_type"] == "uefi"
-    assert "image_id" not in small.images.held[image_id].properties
+    assert small.images.all_images[image_id].properties["hw_firmware_type"] == "uefi"
+    assert "image_id" not in small.images.all_images[image_id].properties
 
 
 def test_image_without_data_cannot_be_used_for_rescue_or_rebuild(small: ComputeHarness) -> None:
@@ -159,9 +159,9 @@ def test_volume_backed_image_is_created_once_despite_crashes(small: ComputeHarne
         return str(reply.body["image_id"])
 
     def check(image_id: str) -> None:
-        assert small.images.held[image_id].status == "active"
+        assert small.images.all_images[image_id].status == "active"
         assert small.show(name)["OS-EXT-STS:task_state"] is None
-        mapping = json.loads(small.images.held[image_id].properties["block_device_mapping"])
+        mapping = json.loads(small.images.all_images[image_id].properties["block_device_mapping"])
         assert {entry["snapshot_id"] for entry in mapping} <= set(small.volumes.snapshots)
         image_ids.append(image_id)
         assert len(small.volumes.snapshots) == 2 * len(image_ids)
@@ -177,7 +177,7 @@ def test_deleting_an_image_during_creation_leaves_the_server_intact(
     path = f"/servers/{name}/action"
     image_id = small.call("POST", path, {"createImage": {"name": "saved"}}).body["image_id"]
     assert small.call("DELETE", f"/images/{image_id}", prefix="/image/v2").status == 204
-    small.settle()
+    small.run_until_idle()
     assert len(small.volumes.snapshots) == 2
     assert small.show(name)["OS-EXT-STS:task_state"] is None
 
@@ -191,12 +191,12 @@ def test_rebuild_keeps_the_volume_and_reimages_it_from_2_93(
     assert refused.status == 400
     assert "different image for a volume-backed" in refused.body["badRequest"]["message"]
     assert small.act(name, "rebuild", {"imageRef": IMAGE}, version="2.92").status == 202
-    assert small.volumes.held[root].image_properties == {"image_id": IMAGE}
+    assert small.volumes.all_volumes[root].image_properties == {"image_id": IMAGE}
     assert small.status(name) == "ACTIVE"
     assert small.act(name, "rebuild", {"imageRef": OTHER}, version="2.93").status == 202
     assert (small.status(name), small.show(name)["image"]) == ("ACTIVE", "")
-    assert small.volumes.held[root].image_properties["image_id"] == OTHER
-    assert small.volumes.held[root].status == "in-use"
+    assert small.volumes.all_volumes[root].image_properties["image_id"] == OTHER
+    assert small.volumes.all_volumes[root].status == "in-use"
 
 
 def test_rebuild_applies_the_disk_bus_of_the_new_image(small: ComputeHarness) -> None:
@@ -223,7 +223,7 @@ def test_rebuild_completes_after_a_crash_at_any_step(small: ComputeHarness) -> N
     def check(_: str) -> None:
         row = small.show(name)
         assert (row["status"], row["OS-EXT-STS:task_state"]) == ("ACTIVE", None)
-        assert small.volumes.held[root].status == "in-use"
+        assert small.volumes.all_volumes[root].status == "in-use"
         assert len(small.volumes.attachments) == 2
 
     assert each_step(small, begin, check) >= 4
@@ -267,7 +267,7 @@ def test_failed_reimage_leaves_volume_and_domain_unchanged(
     assert small.status(name) == "ERROR"
     assert small.act(name, action, body).status in {200, 202}
     assert (small.status(name), machine_of(small, name).domain.firmware) == (end, "")
-    volume = small.volumes.held[root]
+    volume = small.volumes.all_volumes[root]
     assert (volume.status, volume.image_properties) == ("in-use", {"image_id": IMAGE})
 
 
@@ -316,7 +316,7 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
     tasks: list[asyncio.Task[None]] = [
         small.loop.create_task(service.run_for_ever()) for service in loops
     ]
-    small.wait_for(lambda: small.volumes.held[root].status == "downloading")
+    small.wait_for(lambda: small.volumes.all_volumes[root].status == "downloading")
     small.run(small._stop(tasks))
     if imaged:
         small.run(small.volumes.worker.run_until_idle())
@@ -326,9 +326,9 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
         small.env.advance(1000)
         small.run(small.worker.run_until_idle())
     assert small.status(name) == "ERROR"
-    small.settle()
+    small.run_until_idle()
     small.act(name, "reboot", {"type": "HARD"})
-    volume, firmware = small.volumes.held[root], machine_of(small, name).domain.firmware
+    volume, firmware = small.volumes.all_volumes[root], machine_of(small, name).domain.firmware
     assert (small.status(name), volume.status) == ("ACTIVE", "in-use")
     assert (volume.image_properties["image_id"], firmware) == (
         (OTHER, "uefi") if imaged else (IMAGE, "")

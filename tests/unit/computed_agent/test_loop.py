@@ -44,7 +44,7 @@ def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
     machine, done = site.fake.machines[server], site.told().order_done
     boots = machine.boots
     site.line.lost = {"POST"}
-    site.ask(server, "reboot", {"type": "HARD"})
+    site.start_action(server, "reboot", {"type": "HARD"})
     site.wait(2)
     assert (machine.boots, site.status(server)) == (boots + 1, "HARD_REBOOT")
     site.start()
@@ -84,7 +84,7 @@ def test_guest_ignoring_shutdown_is_powered_off(site: AgentSite) -> None:
     site.images.change(IMAGE, properties={"os_shutdown_timeout": "5"})
     server = running(site)
     site.fake.deaf.add(server)
-    site.ask(server, "os-stop")
+    site.start_action(server, "os-stop")
     site.wait(4)
     assert site.fake.machines[server].power == RUNNING
     site.wait(2)
@@ -98,5 +98,5 @@ def test_orders_of_deleted_servers_are_purged(tmp_path: Path) -> None:
     orders.carry_out("b", 1)
     orders.carry_out("a", 2)
     assert Orders(tmp_path / "orders.json").done == {"a": 3, "b": 1}
-    orders.forget_others({"b"})
+    orders.retain_only({"b"})
     assert msgspec.json.decode((tmp_path / "orders.json").read_bytes()) == {"b": 1}

@@ -22,12 +22,12 @@ async def nobody(request: Request) -> Identity | None:
     return None
 
 
-async def stranger(request: Request) -> Identity | None:
+async def invalid_token(request: Request) -> Identity | None:
     """Reject a request as if its token were invalid."""
     raise unauthorized()
 
 
-def asked(
+def send_request(
     path: Path, *, authenticate: Authenticate = nobody, method: str = "GET", pages: bool = False
 ) -> Response:
     """Send one cross-origin request to an API with a single operation."""
@@ -53,12 +53,12 @@ def asked(
     return asyncio.run(app.handle(request))
 
 
-@pytest.mark.parametrize("authenticate", [nobody, stranger])
+@pytest.mark.parametrize("authenticate", [nobody, invalid_token])
 def test_unauthenticated_response_names_the_identity_endpoint(
     tmp_path: Path, authenticate: Authenticate
 ) -> None:
     """RFC 9110 requires a challenge in a 401, and OpenStack clients read the URL from it."""
-    response = asked(tmp_path, authenticate=authenticate)
+    response = send_request(tmp_path, authenticate=authenticate)
     assert response.status == 401
     assert (
         dict(response.headers)["WWW-Authenticate"] == 'Keystone uri="http://api.test:81/identity"'
@@ -70,13 +70,13 @@ def test_cors_preflight_is_answered_only_where_enabled(tmp_path: Path) -> None:
 
     Without CORS, OPTIONS is not an allowed method.
     """
-    allowed = asked(tmp_path, method="OPTIONS", pages=True)
+    allowed = send_request(tmp_path, method="OPTIONS", pages=True)
     headers = dict(allowed.headers)
     assert allowed.status == 204
     assert headers["Access-Control-Allow-Origin"] == "*"
     assert "PUT" in headers["Access-Control-Allow-Methods"]
     assert headers["Access-Control-Allow-Headers"] == "x-auth-token"
-    assert dict(asked(tmp_path, pages=True).headers)["Access-Control-Allow-Origin"] == "*"
-    refused = asked(tmp_path, method="OPTIONS")
+    assert dict(send_request(tmp_path, pages=True).headers)["Access-Control-Allow-Origin"] == "*"
+    refused = send_request(tmp_path, method="OPTIONS")
     assert refused.status == 405
     assert "Access-Control-Allow-Origin" not in dict(refused.headers)

@@ -35,7 +35,7 @@ def test_space_is_reserved_when_plentiful_and_released_in_steps(tmp_path: Path) 
             fill(disk)
         assert left == [6 * MIB, 4 * MIB, 2 * MIB, 0]
         ballast.balance()
-        assert (ballast.size, free_bytes(disk), ballast.give()) == (0, 0, False)
+        assert (ballast.size, free_bytes(disk), ballast.release()) == (0, 0, False)
         filler.unlink()
         ballast.balance()
         assert Ballast(disk).size == ballast.size == reserved_space.BYTES
@@ -67,7 +67,7 @@ def test_missing_directory_is_not_an_error(tmp_path: Path) -> None:
     """If the disk was removed, for example, there is simply nothing to reserve."""
     ballast = Ballast(tmp_path / "nowhere")
     ballast.balance()
-    assert (ballast.size, ballast.give()) == (0, False)
+    assert (ballast.size, ballast.release()) == (0, False)
 
 
 def test_cloud_starts_on_a_disk_filled_by_other_programs(tmp_path: Path) -> None:

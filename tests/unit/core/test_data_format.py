@@ -18,7 +18,7 @@ from core.rpc import frame
 from objectd.device import DeviceIdentity
 from objectd.identity import read_identity
 from objectd.main import check_identity
-from tests.unit.noded.cluster import make_keeper
+from tests.unit.noded.cluster import create_primary
 
 DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 
@@ -74,7 +74,7 @@ def test_changed_stored_format_requires_a_new_version() -> None:
 
 
 def test_an_unversioned_directory_is_marked_by_the_upgrade(tmp_path: Path) -> None:
-    installation = make_keeper(tmp_path / "cloud")
+    installation = create_primary(tmp_path / "cloud")
     path = installation.data / CONFIG
     settings = json.loads(path.read_text())
     assert settings.pop("data_format") == DATA_FORMAT

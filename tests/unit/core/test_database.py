@@ -37,7 +37,7 @@ async def add_pair(database: Database, number: int) -> None:
         await rows.insert(db, PAIRS, {"id": f"{number}b"})
 
 
-async def ask(database: Database, *statements: str) -> None:
+async def execute(database: Database, *statements: str) -> None:
     async with database.write() as db:
         for statement in statements:
             await db.exec_driver_sql(statement)
@@ -184,9 +184,9 @@ def test_full_disk_raises_full(tmp_path: Path) -> None:
     async def work() -> None:
         database = await with_table(tmp_path)
         with pytest.raises(Full, match="remove something"):
-            await ask(database, "PRAGMA max_page_count = 1", "CREATE TABLE more (id TEXT)")
+            await execute(database, "PRAGMA max_page_count = 1", "CREATE TABLE more (id TEXT)")
         with pytest.raises(sa.exc.OperationalError):
-            await ask(database, "SELECT * FROM nowhere")
+            await execute(database, "SELECT * FROM nowhere")
         await database.close()
 
     asyncio.run(work())
@@ -203,13 +203,13 @@ def test_terminated_connection_raises_unavailable_only_once(
     async def work() -> None:
         url = postgres.new_database()
         database, operator = Database(url), Database(url)
-        await ask(database, "SELECT 1")
+        await execute(database, "SELECT 1")
         others = "datname = current_database() AND pid <> pg_backend_pid()"
         end = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}"
-        await ask(operator, end)
+        await execute(operator, end)
         with pytest.raises(Unavailable):
-            await ask(database, "SELECT 1")
-        await ask(database, "SELECT 1")
+            await execute(database, "SELECT 1")
+        await execute(database, "SELECT 1")
         await database.close()
         await operator.close()
 
@@ -232,7 +232,7 @@ def test_task_outliving_a_transaction_gets_its_own_transaction(tmp_path: Path) -
     asyncio.run(work())
 
 
-async def add_told(database: Database) -> None:
+async def add_with_change(database: Database) -> None:
     async with database.write() as db:
         await rows.insert(db, PAIRS, {"id": "1"})
         changed(db, "pair", "1")
@@ -264,7 +264,7 @@ def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None
         database = await with_table(tmp_path)
         database.accounts.append(fill)
         with pytest.raises(Unavailable):
-            await add_told(database)
+            await add_with_change(database)
         assert await count(database) == 0
         await database.close()
 
@@ -275,7 +275,7 @@ def test_failing_accounting_hook_does_not_fail_the_write(tmp_path: Path) -> None
     async def work() -> None:
         database = await with_table(tmp_path)
         database.accounts.append(fail)
-        await add_told(database)
+        await add_with_change(database)
         assert await count(database) == 1
         await database.close()
 

@@ -13,14 +13,14 @@ import pytest
 from core.real import FAULTS_FILE, FaultConfig, Faults, FaultyDisk
 
 
-def wanted(path: Path, **disks: FaultyDisk) -> Faults:
+def write_faults(path: Path, **disks: FaultyDisk) -> Faults:
     path.write_bytes(msgspec.json.encode(FaultConfig(300.0, disks)))
     return Faults(str(path))
 
 
 def test_disk_fault_is_matched_by_path_prefix(tmp_path: Path) -> None:
     """Other disks are unaffected."""
-    faults = wanted(tmp_path / "f", **{"/srv/d1/": FaultyDisk(full=True)})
+    faults = write_faults(tmp_path / "f", **{"/srv/d1/": FaultyDisk(full=True)})
     with pytest.raises(OSError, match="fault test") as caught:
         faults.strike("/srv/d1/log/1.seg", writing=True)
     assert caught.value.errno == errno.ENOSPC
@@ -31,7 +31,7 @@ def test_disk_fault_is_matched_by_path_prefix(tmp_path: Path) -> None:
 
 def test_broken_disk_also_fails_reads(tmp_path: Path) -> None:
     """The error is EIO."""
-    faults = wanted(tmp_path / "f", **{"/srv": FaultyDisk(broken=True)})
+    faults = write_faults(tmp_path / "f", **{"/srv": FaultyDisk(broken=True)})
     with pytest.raises(OSError, match="fault test") as caught:
         faults.strike("/srv/d1", writing=False)
     assert caught.value.errno == errno.EIO

@@ -25,15 +25,15 @@ NOW = dt.datetime.now(dt.UTC)
 STRANGER = "127.0.0.2"  # A source address other than the server's 127.0.0.1.
 
 
-def make(directory, *names, now=NOW):
+def create_certificate(directory, *names, now=NOW):
     files = directory / "own.crt", directory / "own.key"
-    self_signed.make(*files, names, now)
+    self_signed.ensure_certificate(*files, names, now)
     return files
 
 
 @pytest.fixture
 def files(tmp_path):
-    return make(tmp_path, "cloud.example.org", "127.0.0.1")
+    return create_certificate(tmp_path, "cloud.example.org", "127.0.0.1")
 
 
 async def tell(request):
@@ -57,7 +57,7 @@ def believing(files):
     return ssl.create_default_context(cafile=str(files[0]))
 
 
-async def ask(port, message, *, tls=None, name=None, source=None):
+async def send_request(port, message, *, tls=None, name=None, source=None):
     local_address = None if source is None else (source, 0)
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", port, ssl=tls, server_hostname=name, local_addr=local_address
@@ -77,9 +77,9 @@ def test_one_port_serves_http_and_https(files):
     async def work():
         async with serving(files) as port:
             for name in ("cloud.example.org", "127.0.0.1"):
-                _, _, body = await ask(port, get(), tls=believing(files), name=name)
+                _, _, body = await send_request(port, get(), tls=believing(files), name=name)
                 assert body == b"https://cloud.example.org 127.0.0.1 0"
-            assert (await ask(port, get()))[2] == b"http://cloud.example.org 127.0.0.1 0"
+            assert (await send_request(port, get()))[2] == b"http://cloud.example.org 127.0.0.1 0"
 
     run(work())
 
@@ -112,15 +112,15 @@ def test_certificate_is_reloaded_while_serving(files, tmp_path):
 
     async def work():
         async with serving(files) as port:
-            old, new = believing(files), believing(make(other, "cloud.example.org"))
+            old, new = believing(files), believing(create_certificate(other, "cloud.example.org"))
             name = "cloud.example.org"
             # With only one of the two files replaced, the old certificate stays in use.
             (other / "own.crt").replace(files[0])
-            assert (await ask(port, get(), tls=old, name=name))[0] == 200
+            assert (await send_request(port, get(), tls=old, name=name))[0] == 200
             (other / "own.key").replace(files[1])
-            assert (await ask(port, get(), tls=new, name=name))[0] == 200
+            assert (await send_request(port, get(), tls=new, name=name))[0] == 200
             with pytest.raises(ssl.SSLCertVerificationError):
-                await ask(port, get(), tls=old, name=name)
+                await send_request(port, get(), tls=old, name=name)
 
     run(work())
 
@@ -133,12 +133,12 @@ def test_a_request_has_the_tls_version_of_its_client(files):
         async with serving(files, handler=version, proxies=("127.0.0.1",)) as port:
             client = believing(files)
             secure = {"tls": client, "name": "127.0.0.1"}
-            assert (await ask(port, get(), **secure))[2] == b"1.3"
+            assert (await send_request(port, get(), **secure))[2] == b"1.3"
             client.maximum_version = ssl.TLSVersion.TLSv1_2
-            assert (await ask(port, get(), **secure))[2] == b"1.2"
-            assert (await ask(port, get()))[2] == b""
+            assert (await send_request(port, get(), **secure))[2] == b"1.2"
+            assert (await send_request(port, get()))[2] == b""
             forwarded = get().replace(b"\r\n", b"\r\nX-Forwarded-Proto: https\r\n", 1)
-            assert (await ask(port, forwarded, **secure))[2] == b""
+            assert (await send_request(port, forwarded, **secure))[2] == b""
 
     run(work())
 
@@ -146,10 +146,10 @@ def test_a_request_has_the_tls_version_of_its_client(files):
 def test_remote_clients_are_redirected_to_https(files):
     async def work():
         async with serving(files) as port:
-            status, headers, _ = await ask(port, get(), source=STRANGER)
+            status, headers, _ = await send_request(port, get(), source=STRANGER)
             assert (status, headers["location"]) == (308, "https://cloud.example.org/a?b=c")
             encrypted = {"tls": believing(files), "name": "127.0.0.1"}
-            assert (await ask(port, get(), source=STRANGER, **encrypted))[0] == 200
+            assert (await send_request(port, get(), source=STRANGER, **encrypted))[0] == 200
 
     run(work())
 
@@ -166,7 +166,7 @@ FORWARDED = [
 def test_forwarded_headers_of_a_trusted_proxy_are_used(files, lines, seen):
     async def work():
         async with serving(files, proxies=["127.0.0.2/32"]) as port:
-            response = await ask(port, get(*lines, host="inside"), source=STRANGER)
+            response = await send_request(port, get(*lines, host="inside"), source=STRANGER)
             assert response[2].decode() == seen
 
     run(work())
@@ -179,8 +179,8 @@ def test_dual_stack_listener_reports_ipv4_peers_as_ipv4(files):
     async def work():
         server = new_server(tell, tls=ServerCertificate(*files).context)
         port = await server.listen(listener=listener_at("::", 0))
-        assert (await ask(port, get(host="a")))[2] == b"http://a 127.0.0.1 0"
-        assert (await ask(port, get(), source=STRANGER))[0] == 308
+        assert (await send_request(port, get(host="a")))[2] == b"http://a 127.0.0.1 0"
+        assert (await send_request(port, get(), source=STRANGER))[0] == 308
         await server.stop(0.05)
 
     run(work())
@@ -190,7 +190,7 @@ def test_forwarded_headers_of_untrusted_peers_are_ignored(files):
     async def work():
         async with serving(files) as port:
             lines = [line for lines, _ in FORWARDED for line in lines]
-            response = await ask(port, get(*lines, host="inside"))
+            response = await send_request(port, get(*lines, host="inside"))
             assert response[2] == b"http://inside 127.0.0.1 0"
 
     run(work())
@@ -205,7 +205,7 @@ def test_invalid_tls_handshake_is_disconnected(files, noise):
             writer.write_eof()
             assert b"HTTP" not in await reader.read()
             writer.close()
-            assert (await ask(port, get()))[0] == 200
+            assert (await send_request(port, get()))[0] == 200
 
     run(work())
 
@@ -355,7 +355,9 @@ def test_tls_handshake_is_rejected_without_a_certificate():
     async def work():
         server = new_server(tell)
         port = await server.listen("127.0.0.1", 0)
-        assert (await ask(port, b"\x16\x03\x01\r\n\r\n"))[0] == (405 if is_engine() else 400)
+        assert (await send_request(port, b"\x16\x03\x01\r\n\r\n"))[0] == (
+            405 if is_engine() else 400
+        )
         await server.stop(0.05)
 
     run(work())
@@ -372,7 +374,7 @@ def test_invalid_certificate_files_are_rejected(files, tmp_path):
 def test_self_signed_certificate_is_reused_while_suitable(tmp_path):
     def read(*names, days=0):
         now = NOW + dt.timedelta(days=days)
-        return make(tmp_path, *names, now=now)[0].read_bytes()
+        return create_certificate(tmp_path, *names, now=now)[0].read_bytes()
 
     first = read("a.example.org")
     assert read("a.example.org", days=300) == first

@@ -91,7 +91,7 @@ class Cloud:
         assert row is not None
         return str(row["state"])
 
-    async def ask(self) -> None:
+    async def enqueue(self) -> None:
         """Create the tables, one subject row and a job for it."""
         async with self.database.write() as db:
             await db.run_sync(METADATA.create_all)
@@ -107,7 +107,7 @@ class Cloud:
 def on_cloud(directory: Path, work: Callable[[Cloud], Awaitable[None]]) -> None:
     async def run() -> None:
         cloud = Cloud(directory)
-        await cloud.ask()
+        await cloud.enqueue()
         async with asyncio.timeout(20):
             await work(cloud)
         await cloud.database.close()

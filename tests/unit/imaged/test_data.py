@@ -188,7 +188,7 @@ def test_deleting_an_image_aborts_its_upload(site: ImageHarness) -> None:
         return (await uploading).status, deleted.status
 
     assert site.run(both()) == (410, 204)
-    site.settle()
+    site.run_until_idle()
     assert row_of(site, image) is None
     assert volumes_of(site) == set()
 
@@ -218,7 +218,7 @@ def test_staged_data_is_imported(site: ImageHarness) -> None:
     assert site.call("POST", path, direct).status == 202
     assert site.show(image)["os_glance_import_task"]
     assert site.call("POST", path, direct).status == 409
-    site.settle()
+    site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["stores"]) == ("active", "ringstack")
     assert image_view["os_hash_value"] == hashlib.sha512(data).hexdigest()
@@ -279,7 +279,7 @@ def test_volume_snapshot_becomes_an_image_without_a_copy(site: ImageHarness) -> 
     assert site.show(image)["status"] == "importing"
     tasks = f"/v2/images/{image}/tasks"
     assert [task["status"] for task in site.call("GET", tasks).body["tasks"]] == ["pending"]
-    site.settle()
+    site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["size"]) == ("active", 2 * MIB)
     assert site.show(image)["os_hash_value"] == hashlib.sha512(data).hexdigest()
@@ -327,7 +327,7 @@ def test_location_with_a_hash_is_active_only_after_verification(site: ImageHarne
         assert site.call("POST", f"{path}/locations", body, who="service").status == 202
         assert site.show(image)["status"] == "importing"
         assert site.call("GET", f"{path}/file").status == 204
-        site.settle()
+        site.run_until_idle()
         image_view = site.show(image)
         assert (image_view["status"], image_view["size"]) == (end, MIB if end == "active" else None)
         (task,) = site.call("GET", f"{path}/tasks").body["tasks"]
@@ -342,7 +342,7 @@ def test_clones_outlive_the_image(site: ImageHarness) -> None:
     volume = site.volume_of(image)
     site.run(site.volumes.clone("server-disk", volume, volume, size=4 * MIB))
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert row_of(site, image) is None
     disk = site.run(site.volumes.view("server-disk"))
     assert site.run(disk.read(0, MIB)) == data
@@ -353,9 +353,9 @@ def test_clones_outlive_the_image(site: ImageHarness) -> None:
 def test_upload_is_rolled_back_after_a_process_crash(site: ImageHarness, where: str) -> None:
     """The next process on the same machine resets the image and deletes the partial data."""
     image = site.image()["id"]
-    site.dawdle(image, b"half", where)
+    site.start_stalled_upload(image, b"half", where)
     site.start()
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "queued"
     assert volumes_of(site) == set()
     assert site.upload(image, b"again").status == 204
@@ -364,12 +364,12 @@ def test_upload_is_rolled_back_after_a_process_crash(site: ImageHarness, where: 
 def test_another_machine_waits_for_the_lease_to_end(site: ImageHarness) -> None:
     """Work of a process on another machine is left alone until its lease expires."""
     image = site.image()["id"]
-    site.dawdle(image, b"half")
+    site.start_stalled_upload(image, b"half")
     site.start("node-2")
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "saving"
     site.env.advance(60)
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "queued"
 
 
@@ -380,9 +380,9 @@ def test_superseded_upload_does_not_affect_the_image(site: ImageHarness, ends: s
     However the first ends, the image is intact and no volume leaks.
     """
     image = site.image()["id"]
-    first = site.dawdle(image, b"firs")
+    first = site.start_stalled_upload(image, b"firs")
     site.env.advance(70)
-    site.settle()
+    site.run_until_idle()
     assert site.upload(image, b"second").status == 204
     if ends == "cancelled":
         first.cancel()
@@ -391,7 +391,7 @@ def test_superseded_upload_does_not_affect_the_image(site: ImageHarness, ends: s
         site.late.finish()
     (reply,) = site.run(asyncio.wait_for(asyncio.gather(first, return_exceptions=True), 10))
     assert isinstance(reply, asyncio.CancelledError) or reply.status >= 400
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "active"
     assert site.call("GET", f"/v2/images/{image}/file").raw == b"second"
     assert volumes_of(site) == {site.volume_of(image)}
@@ -415,7 +415,7 @@ def test_crashed_import_fails_and_can_be_repeated(site: ImageHarness) -> None:
     path, direct = f"/v2/images/{image}/import", {"method": {"name": "glance-direct"}}
     assert site.call("POST", path, direct).status == 202
     die_at_work(site)
-    site.settle()
+    site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["os_glance_failed_import"]) == (
         "uploading",
@@ -423,7 +423,7 @@ def test_crashed_import_fails_and_can_be_repeated(site: ImageHarness) -> None:
     )
     assert site.call("GET", f"/v2/images/{image}/tasks").body["tasks"][0]["status"] == "failure"
     assert site.call("POST", path, direct).status == 202
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "active"
     assert site.call("GET", f"/v2/images/{image}/file").raw == b"staged"
 
@@ -434,7 +434,7 @@ def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
     site.call("DELETE", f"/v2/images/{image}")
     die_at_work(site)
     assert row_of(site, image) is not None
-    site.settle()
+    site.run_until_idle()
     assert row_of(site, image) is None
     assert volumes_of(site) == set()
 
@@ -496,7 +496,7 @@ def test_upload_without_a_declared_size_stops_at_the_quota(site: ImageHarness, w
     """The rejection does not wait for the end of the body."""
     site.limit(image_size_total=1, image_stage_total=1)
     image = site.image()["id"]
-    upload = site.dawdle(image, b"x", where, announced=False)
+    upload = site.start_stalled_upload(image, b"x", where, announced=False)
     site.late.feed(bytes(MIB))
     assert site.run(asyncio.wait_for(upload, 10)).status == 413
     assert (site.show(image)["status"], site.volume_of(image)) == ("queued", "")
@@ -509,7 +509,7 @@ def test_later_of_two_concurrent_uploads_over_quota_is_rejected(
     """Data counts once it is stored, so the quota is checked again at completion."""
     site.limit(image_size_total=3, image_stage_total=3)
     slow, quick = site.image()["id"], site.image()["id"]
-    upload = site.dawdle(slow, bytes(2 * MIB - 1), where)
+    upload = site.start_stalled_upload(slow, bytes(2 * MIB - 1), where)
     assert (site.upload if where == "file" else site.stage)(quick, bytes(2 * MIB)).status == 204
     site.late.feed(b"x")
     site.late.finish()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from imaged.formats.detect import bootable, detect, refusal
+from imaged.formats.detect import bootable, detect, rejection_reason
 from imaged.formats.finding import Finding, run
 from tests.support import disk_images as made
 
@@ -85,41 +85,41 @@ HOSTILE = {
 }
 
 
-def found(data: bytes) -> Finding:
+def detect_bytes(data: bytes) -> Finding:
     return run(detect(len(data)), data)
 
 
 @pytest.mark.parametrize("disk_format", sorted(made.MADE))
 def test_real_files_are_detected(disk_format: str, tmp_path: Path) -> None:
     """Files from qemu-img are accepted, and their virtual size is reported."""
-    data = made.made(tmp_path, disk_format)
-    finding = found(data)
+    data = made.converted_image(tmp_path, disk_format)
+    finding = detect_bytes(data)
     assert (finding.format, finding.problems) == (disk_format, ())
     assert finding.virtual_size is not None
     # A VHD rounds its size up to whole cylinders.
     assert 0 <= finding.virtual_size - 8 * MIB < MIB
-    assert refusal(disk_format, "bare", finding) is None
-    assert refusal("raw", "bare", finding) is not None
+    assert rejection_reason(disk_format, "bare", finding) is None
+    assert rejection_reason("raw", "bare", finding) is not None
 
 
 @pytest.mark.parametrize("option", ["subformat=streamOptimized", "subformat=monolithicSparse"])
 def test_self_contained_vmdk_files_are_allowed(option: str, tmp_path: Path) -> None:
     """The test covers both self-contained subformats."""
-    finding = found(made.made(tmp_path, "vmdk", None, option))
+    finding = detect_bytes(made.converted_image(tmp_path, "vmdk", None, option))
     assert finding == Finding("vmdk", 8 * MIB)
 
 
 def test_fixed_vhd_is_detected_by_its_footer(tmp_path: Path) -> None:
     """The file starts with the disk's own data."""
-    data = made.made(tmp_path, "vhd", None, "subformat=fixed")
-    assert found(data).format == "vhd"
+    data = made.converted_image(tmp_path, "vhd", None, "subformat=fixed")
+    assert detect_bytes(data).format == "vhd"
 
 
 @pytest.mark.parametrize("name", sorted(HOSTILE))
 def test_malicious_headers_are_rejected(name: str) -> None:
     """The reason names the specific problem."""
     declared, data, reason = HOSTILE[name]
-    refused = refusal(declared, "bare", found(data))
+    refused = rejection_reason(declared, "bare", detect_bytes(data))
     assert refused is not None
     assert reason in refused
 
@@ -141,7 +141,7 @@ def test_malicious_headers_are_rejected(name: str) -> None:
 )
 def test_formats_that_need_no_tool_are_detected(data: bytes, known: str) -> None:
     """The cases include ISO images, partition tables, archives and encrypted volumes."""
-    assert found(data).format == known
+    assert detect_bytes(data).format == known
 
 
 @pytest.mark.parametrize(
@@ -165,7 +165,7 @@ def test_content_must_match_the_declared_format(
     declared: str, container: str, data: bytes, fits: bool
 ) -> None:
     """No format is accepted in place of another."""
-    assert (refusal(declared, container, found(data)) is None) is fits
+    assert (rejection_reason(declared, container, detect_bytes(data)) is None) is fits
 
 
 def test_formats_that_volumes_can_be_created_from() -> None:

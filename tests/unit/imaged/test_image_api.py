@@ -104,7 +104,7 @@ def test_image_creation_is_part_of_the_callers_transaction(site: ImageHarness) -
     assert site.show(image)["status"] == "importing"
     with pytest.raises(Conflict):
         writing(site, lambda api, db: api.fill(db, image, source))
-    site.settle()
+    site.run_until_idle()
     image_view = site.show(image)
     assert (image_view["status"], image_view["size"], image_view["name"]) == ("active", MIB, "made")
     assert site.call("GET", f"/v2/images/{image}/file").raw[:8] == b"contents"
@@ -116,7 +116,7 @@ def test_missing_source_snapshot_kills_the_image(site: ImageHarness) -> None:
     """The image never stays in an intermediate state, and no volume leaks."""
     image = site.image()["id"]
     writing(site, lambda api, db: api.fill(db, image, Location("vol", "gone")))
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "killed"
     (task,) = site.call("GET", f"/v2/images/{image}/tasks").body["tasks"]
     assert task["status"] == "failure"
@@ -135,7 +135,7 @@ def test_fill_is_completed_after_a_process_crash(site: ImageHarness) -> None:
     left = {"volume_id": "image-half"}
     writing(site, lambda _, db: rows.update(db, images.TABLE, image, left))
     site.start()
-    site.settle()
+    site.run_until_idle()
     assert site.show(image)["status"] == "active"
     assert site.call("GET", f"/v2/images/{image}/file").raw[:8] == b"contents"
     assert set(site.volumes._volumes) == {"vol", site.volume_of(image)}  # type: ignore[attr-defined]
@@ -162,7 +162,7 @@ def test_empty_image_is_described_by_its_properties(site: ImageHarness) -> None:
         writing(site, lambda api, db: api.fill_empty(db, image))
     writing(site, lambda api, db: api.delete(db, image))
     writing(site, lambda api, db: api.delete(db, image))
-    site.settle()
+    site.run_until_idle()
     assert site.call("GET", f"/v2/images/{image}").status == 404
 
 
@@ -195,7 +195,7 @@ def test_concurrent_volume_images_share_the_size_quota(site: ImageHarness) -> No
             await api.fill(db, image, source)
 
     writing(site, fill)
-    site.settle()
+    site.run_until_idle()
     by_status = {site.show(image)["status"]: image for image in both}
     assert set(by_status) == {"active", "killed"}
     (task,) = site.call("GET", f"/v2/images/{by_status['killed']}/tasks").body["tasks"]

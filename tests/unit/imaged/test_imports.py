@@ -105,7 +105,7 @@ def test_upload_wins_over_a_pending_import(site: ImageHarness) -> None:
     method = {"name": "web-download", "uri": "http://127.0.0.1:1/image"}
     assert site.call("POST", f"/v2/images/{name}/import", {"method": method}).status == 202
     assert site.upload(name, b"mine").status == 204
-    site.settle()
+    site.run_until_idle()
     assert site.show(name)["status"] == "active"
 
     async def row() -> Row | None:
@@ -126,10 +126,10 @@ def test_staged_data_survives_a_failed_web_import(site: ImageHarness, web: WebSe
     method = {"name": "web-download", "uri": f"{web.url}/short"}
     assert site.call("POST", f"{path}/import", {"method": method}).status == 202
     assert site.stage(name, b"mine").status == 204
-    site.settle()
+    site.run_until_idle()
     staged = {"method": {"name": "glance-direct"}}
     assert site.call("POST", f"{path}/import", staged).status == 202
-    site.settle()
+    site.run_until_idle()
     assert site.show(name)["status"] == "active"
     assert site.call("GET", f"{path}/file").raw == b"mine"
     assert len(site.volumes._volumes) == 1  # type: ignore[attr-defined]
@@ -181,7 +181,7 @@ def test_staged_data_is_imported_only_within_quota(site: ImageHarness, late: boo
     assert not late or site.call(*import_call).status == 202
     site.image(bytes(2 * MIB))
     assert late or site.call(*import_call).status == 413
-    site.settle()
+    site.run_until_idle()
     assert site.show(staged)["status"] == "uploading"
 
 
@@ -210,7 +210,7 @@ def test_import_task_creates_an_image(site: ImageHarness, web: WebServer) -> Non
     assert site.call("POST", "/v2/tasks", body).status == 403
     made_task = site.call("POST", "/v2/tasks", body, who="admin")
     assert (made_task.status, made_task.body["status"]) == (201, "pending")
-    site.settle()
+    site.run_until_idle()
     task = site.call("GET", f"/v2/tasks/{made_task.body['id']}", who="admin").body
     assert task["status"] == "success", task
     image = site.show(task["result"]["image_id"], who="admin")
@@ -221,12 +221,12 @@ def test_import_task_creates_an_image(site: ImageHarness, web: WebServer) -> Non
     assert site.call("DELETE", f"/v2/tasks/{task['id']}", who="admin").status == 405
     task_input["import_from"] = f"{web.url}/missing"
     failing = site.call("POST", "/v2/tasks", body, who="admin").body["id"]
-    site.settle()
+    site.run_until_idle()
     failed = site.call("GET", f"/v2/tasks/{failing}", who="admin").body
     assert (failed["status"], "404" in failed["message"]) == ("failure", True)
     assert site.show(failed["image_id"], who="admin")["status"] == "queued"
     site.env.advance(49 * 3600)
-    site.settle()
+    site.run_until_idle()
     assert site.call("GET", f"/v2/tasks/{task['id']}", who="admin").status == 404
 
 
@@ -261,7 +261,7 @@ def test_imported_disk_is_converted_to_the_boot_format(
     Downloads still return the original data.
     """
     disk = made.content()
-    web.files["/disk"] = made.made(tmp_path, disk_format)
+    web.files["/disk"] = made.converted_image(tmp_path, disk_format)
     image = site.fetch(f"{web.url}/disk", disk_format=disk_format)
     assert image["status"] == "active"
     path = f"/v2/images/{image['id']}"
@@ -275,19 +275,19 @@ def test_imported_disk_is_converted_to_the_boot_format(
     )
     assert site.call("GET", f"{path}/file").raw == web.files["/disk"]
     assert site.call("DELETE", path).status == 204
-    site.settle()
+    site.run_until_idle()
     assert not site.volumes._volumes  # type: ignore[attr-defined]
 
 
 @pytest.mark.slow
 def test_uploaded_disk_is_converted_on_demand(site: ImageHarness, tmp_path: Path) -> None:
     """The first request starts the conversion, and a later request finds the result."""
-    image = site.image(made.made(tmp_path, "qcow2"), disk_format="qcow2")
+    image = site.image(made.converted_image(tmp_path, "qcow2"), disk_format="qcow2")
     assert image["virtual_size"] == 8 * MIB
     path = f"/v2/images/{image['id']}"
     first_reply = site.call("POST", f"{path}/actions/boot-form", who="service")
     assert (first_reply.status, first_reply.body["boot_form"]) == (202, "wanted")
-    site.settle()
+    site.run_until_idle()
     ready = site.call("POST", f"{path}/actions/boot-form", who="service").body
     assert (ready["boot_form"], len(ready["locations"])) == ("ready", 2)
     assert site.call("POST", f"{path}/actions/boot-form").status == 403
@@ -302,7 +302,7 @@ def test_unconvertible_disk_is_reported_as_impossible(site: ImageHarness) -> Non
     image = site.image(made.qcow2(), disk_format="qcow2")["id"]
     path = f"/v2/images/{image}"
     site.call("POST", f"{path}/actions/boot-form", who="service")
-    site.settle()
+    site.run_until_idle()
     opaque = site.image(b"layers", container_format="docker")["id"]
     boot_form = site.call("POST", f"/v2/images/{opaque}/actions/boot-form", who="service").body
     assert boot_form["boot_form"] == "impossible"

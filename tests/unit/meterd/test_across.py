@@ -25,17 +25,17 @@ MEAN = "(aggregate mean (metric cpu mean))"
 @pytest.fixture
 def servers(metric: GnocchiSite) -> GnocchiSite:
     """A harness with two instance resources of different flavors."""
-    metric.ask("POST", "/archive_policy", POLICY, who="root")
+    metric.call_api("POST", "/archive_policy", POLICY, who="root")
     for name, flavor in (("a", "small"), ("b", "large")):
         cpu = {"cpu": {"archive_policy_name": "hour"}}
         body = {"id": name, "display_name": name, "flavor_name": flavor, "flavor_id": "1"}
-        assert metric.ask("POST", "/resource/instance", {**body, "metrics": cpu}).status == 201
+        assert metric.call_api("POST", "/resource/instance", {**body, "metrics": cpu}).status == 201
         path = f"/resource/instance/{name}/metric/cpu/measures"
-        assert metric.ask("POST", path, HOURS).status == 202
+        assert metric.call_api("POST", path, HOURS).status == 202
     return metric
 
 
-def ask(
+def aggregate(
     metric: GnocchiSite,
     query: str = "",
     operations: Any = MEAN,
@@ -43,40 +43,40 @@ def ask(
     search: Any = None,
 ) -> Reply:
     body = {"resource_type": "instance", "search": search or {}, "operations": operations}
-    return metric.ask("POST", f"/aggregates{query}", body, who=who)
+    return metric.call_api("POST", f"/aggregates{query}", body, who=who)
 
 
 def test_operations_combine_the_metrics_of_resources(servers: GnocchiSite) -> None:
-    reply = ask(servers, operations="(* 3 (aggregate sum (metric cpu mean)))")
+    reply = aggregate(servers, operations="(* 3 (aggregate sum (metric cpu mean)))")
     assert [measure[2] for measure in reply.body["measures"]["aggregated"]] == [12, 12, 12, 12]
 
 
 def test_groupby_separates_resources(servers: GnocchiSite) -> None:
-    groups = ask(servers, "?groupby=flavor_name&details=true").body
+    groups = aggregate(servers, "?groupby=flavor_name&details=true").body
     assert [group["group"]["flavor_name"] for group in groups] == ["large", "small"]
     assert [len(group["measures"]["references"]) for group in groups] == [1, 1]
 
 
 def test_unaggregated_metrics_are_keyed_by_resource_and_name(servers: GnocchiSite) -> None:
-    measures = ask(servers, operations="(metric c* mean)").body["measures"]
+    measures = aggregate(servers, operations="(metric c* mean)").body["measures"]
     assert len(measures) == 2
     assert [list(by_name) for by_name in measures.values()] == [["cpu"], ["cpu"]]
 
 
 def test_invisible_metrics_cannot_be_aggregated(servers: GnocchiSite) -> None:
-    assert ask(servers, who="eve").status == 404
+    assert aggregate(servers, who="eve").status == 404
     path = "/aggregation/resource/instance/metric/cpu"
-    assert servers.ask("POST", path, {}, who="eve").body == []
+    assert servers.call_api("POST", path, {}, who="eve").body == []
 
 
 def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiSite) -> None:
-    begun = servers.ask("GET", "/resource/instance/a").body["revision_start"][:13]
+    begun = servers.call_api("GET", "/resource/instance/a").body["revision_start"][:13]
     servers.env.advance(2 * 3600)
-    servers.ask("PATCH", "/resource/instance/a", {"flavor_name": "large"})
+    servers.call_api("PATCH", "/resource/instance/a", {"flavor_name": "large"})
     later = [{"timestamp": f"{begun}:00:00", "value": 8}]
-    servers.ask("POST", "/resource/instance/a/metric/cpu/measures", later)
+    servers.call_api("POST", "/resource/instance/a/metric/cpu/measures", later)
     only_a = {"=": {"display_name": "a"}}
-    (group,) = ask(servers, "?groupby=flavor_name&use_history=true", search=only_a).body
+    (group,) = aggregate(servers, "?groupby=flavor_name&use_history=true", search=only_a).body
     assert group["group"] == {"flavor_name": "small"}
     assert [each[2] for each in group["measures"]["measures"]["aggregated"]] == [8]
 
@@ -90,15 +90,15 @@ def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiSite
     ],
 )
 def test_invalid_operations_are_rejected(servers: GnocchiSite, operations: Any) -> None:
-    assert ask(servers, operations=operations).status == 400
+    assert aggregate(servers, operations=operations).status == 400
 
 
 def test_measures_can_be_searched_by_value(servers: GnocchiSite) -> None:
-    name = servers.ask("GET", "/resource/instance/a").body["metrics"]["cpu"]
+    name = servers.call_api("GET", "/resource/instance/a").body["metrics"]["cpu"]
     more = [{"timestamp": "2020-01-01T05:00:00", "value": 7}]
-    servers.ask("POST", f"/metric/{name}/measures", more)
+    servers.call_api("POST", f"/metric/{name}/measures", more)
     query = {"and": [{">": 3}, {"=": [{"%": 2}, 1]}]}
-    matches = servers.ask("POST", f"/search/metric?metric_id={name}", query).body
+    matches = servers.call_api("POST", f"/search/metric?metric_id={name}", query).body
     assert matches == {name: [["2020-01-01T05:00:00+00:00", 3600.0, 7.0]]}
 
 
@@ -108,9 +108,9 @@ def test_step_is_weighted_by_its_overlap_with_the_window() -> None:
 
 
 def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
-    name = metric.ask("GET", "/resource/instance/a").body["metrics"]["cpu"]
+    name = metric.call_api("GET", "/resource/instance/a").body["metrics"]["cpu"]
     names = "&".join(f"metric_id={metric_id}" for metric_id in (name, *more))
-    return metric.ask("POST", f"/search/metric?{names}", query)
+    return metric.call_api("POST", f"/search/metric?{names}", query)
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_daemon_outage_is_reported_as_json_unless_html_is_requested(
     assert isinstance(servers.service.measures, LocalMeasures)
     servers.service.measures.points = Away()
     path = "/resource/instance/a/metric/cpu/measures"
-    reply = servers.ask("GET", path, accept=f"{accept}, */*;q=0.1")
+    reply = servers.call_api("GET", path, accept=f"{accept}, */*;q=0.1")
     assert (reply.status, reply.headers["content-type"].partition(";")[0]) == (503, kind)
 
 

@@ -24,7 +24,7 @@ def refused(site: MeterSite, definition: dict[str, Any], caller: str = "demo") -
 
 
 def test_an_alarm_has_defaults(site: MeterSite) -> None:
-    alarm = site.make_alarm(on_metrics())
+    alarm = site.create_alarm(on_metrics())
     rule = alarm["gnocchi_aggregation_by_metrics_threshold_rule"]
     assert rule == threshold(metrics=[METRIC], granularity=60)
     assert alarm["state"] == "insufficient data"
@@ -36,7 +36,7 @@ def test_an_alarm_has_defaults(site: MeterSite) -> None:
 
 def test_alarm_can_be_put_back_unchanged(site: MeterSite) -> None:
     """The history records only the differences, and nothing for an unchanged alarm."""
-    alarm = site.make_alarm(on_metrics())
+    alarm = site.create_alarm(on_metrics())
     path = f"/v2/alarms/{alarm['alarm_id']}"
     assert site.alarming("PUT", path, alarm).status == 200
     assert site.alarming("PUT", path, alarm | {"severity": "critical"}).status == 200
@@ -47,7 +47,7 @@ def test_alarm_can_be_put_back_unchanged(site: MeterSite) -> None:
 
 
 def test_state_can_be_set_manually(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.make_alarm(on_event())['alarm_id']}"
+    path = f"/v2/alarms/{site.create_alarm(on_event())['alarm_id']}"
     assert site.alarming("PUT", f"{path}/state", "ok").body == "ok"
     assert site.alarming("GET", f"{path}/state").body == "ok"
     assert site.alarming("GET", path).body["state_reason"] == "Manually set via API"
@@ -58,7 +58,7 @@ def test_state_can_be_set_manually(site: MeterSite) -> None:
 
 
 def test_deleting_an_alarm_deletes_its_history(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.make_alarm(on_event())['alarm_id']}"
+    path = f"/v2/alarms/{site.create_alarm(on_event())['alarm_id']}"
     assert site.alarming("DELETE", path).status == 204
     for more in ("", "/state", "/history"):
         reply = site.alarming("GET", path + more)
@@ -68,7 +68,7 @@ def test_deleting_an_alarm_deletes_its_history(site: MeterSite) -> None:
 
 def test_alarms_of_other_projects_are_hidden(site: MeterSite) -> None:
     """Administrators are exempt, and may also create alarms for other projects."""
-    alarm = site.make_alarm(on_event(project_id=PROJECTS["other"], user_id="u"), who="admin")
+    alarm = site.create_alarm(on_event(project_id=PROJECTS["other"], user_id="u"), who="admin")
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").status == 404
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}", who="other").status == 200
     status, message = refused(site, on_event(project_id=PROJECTS["other"]))
@@ -76,7 +76,7 @@ def test_alarms_of_other_projects_are_hidden(site: MeterSite) -> None:
 
 
 def test_lists_are_filtered_sorted_and_paged(site: MeterSite) -> None:
-    alarms = [site.make_alarm(on_event(name=name)) for name in ("b", "a", "c", "a")]
+    alarms = [site.create_alarm(on_event(name=name)) for name in ("b", "a", "c", "a")]
     names = [alarm["name"] for alarm in site.alarming("GET", "/v2/alarms?sort=name").body]
     assert names == ["a", "a", "b", "c"]
     path = "/v2/alarms?sort=name:desc&sort=alarm_id&limit=2"
@@ -90,7 +90,7 @@ def test_lists_are_filtered_sorted_and_paged(site: MeterSite) -> None:
 
 def test_severities_are_sorted_by_rank(site: MeterSite) -> None:
     for severity in ("moderate", "critical", "low"):
-        site.make_alarm(on_event(severity=severity))
+        site.create_alarm(on_event(severity=severity))
     alarms = site.alarming("GET", "/v2/alarms?sort=severity").body
     assert [alarm["severity"] for alarm in alarms] == ["low", "moderate", "critical"]
 
@@ -115,8 +115,8 @@ def test_invalid_list_parameters_are_rejected(site: MeterSite, query: str, statu
 
 
 def test_admins_can_list_alarms_of_all_projects(site: MeterSite) -> None:
-    site.make_alarm(on_event())
-    site.make_alarm(on_event(), who="other")
+    site.create_alarm(on_event())
+    site.create_alarm(on_event(), who="other")
     path = "/v2/alarms?q.field=all_projects&q.op=eq&q.value=true"
     assert len(site.alarming("GET", path, who="admin").body) == 2
 
@@ -175,16 +175,16 @@ def test_unimplemented_action_is_rejected_with_a_reason(
 def test_only_admins_may_use_log_and_test_actions(site: MeterSite) -> None:
     definition = on_event(alarm_actions=["test://", "log://"])
     assert refused(site, definition) == (401, "You are not authorized to create action: test://")
-    assert site.make_alarm(definition, who="admin")["alarm_actions"] == ["test:", "log:"]
+    assert site.create_alarm(definition, who="admin")["alarm_actions"] == ["test:", "log:"]
 
 
 def test_duplicate_actions_are_merged(site: MeterSite) -> None:
-    alarm = site.make_alarm(on_event(ok_actions=["http://no.where", "http://no.where"]))
+    alarm = site.create_alarm(on_event(ok_actions=["http://no.where", "http://no.where"]))
     assert alarm["ok_actions"] == ["http://no.where"]
 
 
 def test_signal_urls_are_hidden_from_readers(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.make_alarm(on_event(ok_actions=[SECRET]))['alarm_id']}"
+    path = f"/v2/alarms/{site.create_alarm(on_event(ok_actions=[SECRET]))['alarm_id']}"
     for more in ("", "/history"):
         assert "rsw1." in site.alarming("GET", path + more).raw.decode()
         assert "rsw1." not in site.alarming("GET", path + more, who="demo:reader").raw.decode()
@@ -196,17 +196,17 @@ def test_alarm_quota_is_enforced(site: MeterSite) -> None:
     assert site.alarming("POST", "/v2/quotas", quota_body).status == 403
     assert site.alarming("POST", "/v2/quotas", quota_body, who="admin").body == quota_body
     assert site.alarming("GET", "/v2/quotas").body == quota_body
-    site.make_alarm(on_event())
+    site.create_alarm(on_event())
     status, message = refused(site, on_event())
     assert (status, message[:20]) == (403, "Alarm quota exceeded")
     path = f"/v2/quotas/{PROJECTS['demo']}"
     assert site.alarming("DELETE", path, who="admin").status == 204
-    site.make_alarm(on_event())
+    site.create_alarm(on_event())
 
 
 def test_complex_queries_on_alarms_and_history(site: MeterSite) -> None:
     for name, severity in (("a", "low"), ("b", "critical"), ("c", "critical")):
-        site.make_alarm(on_event(name=name, severity=severity))
+        site.create_alarm(on_event(name=name, severity=severity))
     tree = {"and": [{"=": {"severity": "critical"}}, {"not": {"in": {"name": ["b", "d"]}}}]}
     matches = site.alarming("POST", "/v2/query/alarms", {"filter": json.dumps(tree)}).body
     assert [alarm["name"] for alarm in matches] == ["c"]
@@ -254,7 +254,7 @@ def test_alarm_and_history_sizes_are_limited(site: MeterSite) -> None:
     """The oldest history entries are dropped, and the newest are kept."""
     many = [f"http://no.where/{'a' * 1000}{number}" for number in range(10)]
     assert refused(site, on_event(description="a" * 40_000))[0] == 413
-    alarm = site.make_alarm(on_event(ok_actions=many, alarm_actions=many))
+    alarm = site.create_alarm(on_event(ok_actions=many, alarm_actions=many))
     path = f"/v2/alarms/{alarm['alarm_id']}"
     for number in range(20):
         urls = [f"{url}/{number}" for url in many]
@@ -270,7 +270,7 @@ def test_restricted_credentials_cannot_create_or_update_alarms(site: MeterSite) 
     usual = on_behalf(PROJECTS["demo"], "someone")
     ruled = msgspec.structs.replace(usual, access_limited=True)
     trusted = msgspec.structs.replace(usual, trust_id="t")
-    alarm = site.make_alarm(on_event())
+    alarm = site.create_alarm(on_event())
     for method, path in (("PUT", f"/{alarm['alarm_id']}"), ("POST", "")):
         for identity, refused_ in ((ruled, True), (trusted, True), (usual, False)):
             context = RequestContext(site.meterd.alarm_policy, identity)

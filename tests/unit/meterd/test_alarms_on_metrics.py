@@ -63,10 +63,10 @@ def rule_of(kind: str, name: str, **more: Any) -> dict[str, Any]:
 
 def look(site: MeterSite, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
     """Create an alarm with this rule, evaluate it and return it."""
-    alarm = site.make_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
+    alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     site.env.advance(-61)
-    site.look_at_alarms()
-    return site.seen_alarm(alarm)
+    site.evaluate_alarms()
+    return site.show_alarm(alarm)
 
 
 @pytest.mark.parametrize("kind", [OF_ONE, OF_SOME, BY_ID])

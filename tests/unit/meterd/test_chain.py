@@ -98,7 +98,7 @@ def test_batches_stay_in_order_when_joined() -> None:
         for label, raw in expected:
             for _ in range(2):  # Storing a batch twice is harmless.
                 batch = SignedBatch("h/1", label.number, label.taken_us, raw, DAY_S)
-                await batches.keep(batch)
+                await batches.store(batch)
             if label.number == expected[JOINED_MIN][0].number:
                 assert [stored async for stored in batches.read("h/1")] == expected[
                     : JOINED_MIN + 1
@@ -119,7 +119,7 @@ def test_expired_batches_are_deleted() -> None:
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         expected = signed(2 * JOINED_MIN)
         for label, raw in expected:
-            await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
+            await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number % JOINED_MIN == expected[-1][0].number % JOINED_MIN:
                 await batches.join("h")
         await batches.forget("h")
@@ -136,7 +136,7 @@ def test_flipped_bit_in_a_joined_object_hides_no_later_batches(
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         expected = signed(6)
         for label, raw in expected:
-            await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
+            await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:
                 assert await batches.join("h")
         (name,) = await batches._objects.names("h", "joined/", "", 9)
@@ -167,7 +167,7 @@ def test_batches_joined_during_a_read_are_returned_once(
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         expected = signed(12)
         for label, raw in expected:
-            await batches.keep(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
+            await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number == 103:
                 assert await batches.join("h")
         read_back = []

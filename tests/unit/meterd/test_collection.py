@@ -25,7 +25,7 @@ def server(site: MeterSite) -> Iterator[str]:
     booted = site.boot(name="web", metadata={"metering.server_group": "blue"})
     yield booted["id"]
     site.call("DELETE", f"/servers/{booted['id']}")
-    site.settle()
+    site.run_until_idle()
 
 
 def host_of(site: MeterSite, server_id: str) -> str:
@@ -168,7 +168,7 @@ def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> 
     site.run(meters.look())  # This batch is sent only after the server has been deleted.
     site.env.advance(1)
     site.call("DELETE", f"/servers/{server}")
-    site.settle()
+    site.run_until_idle()
     site.run(Pollsters(site.meterd).look())
     ended = resource(site, "instance", server)["ended_at"]
     assert ended is not None
@@ -185,7 +185,7 @@ def test_long_deleted_resources_are_purged_with_their_points(tmp_path: Path) -> 
         server = site.boot(name="short")["id"]
         site.measure(host_of(site, server))
         site.call("DELETE", f"/servers/{server}")
-        site.settle()
+        site.run_until_idle()
         levels = Pollsters(site.meterd)
         site.run(levels.look())
         assert len(site.run(site.points.metric_ids())) > 10
@@ -209,7 +209,7 @@ def test_points_of_deleted_metrics_are_purged_after_a_daemon_outage(
             patch.setattr(site.meterd.measures, "forget", away)
             assert site.metric("DELETE", f"/v1/metric/{metric_id}").status == 204
         assert metric_id in site.run(site.points.metric_ids())
-        site.run(Pollsters(site.meterd).do_what_is_due())
+        site.run(Pollsters(site.meterd).run_due_tasks())
         assert metric_id not in site.run(site.points.metric_ids())
 
 
@@ -232,7 +232,7 @@ def test_first_values_under_a_new_archive_policy_are_stored(site: MeterSite) -> 
         file.unlink()
     for name in (first, server):
         site.call("DELETE", f"/servers/{name}")
-    site.settle()
+    site.run_until_idle()
 
 
 def test_pollsters_retry_after_a_daemon_outage(
@@ -263,7 +263,7 @@ def test_pollsters_read_levels_from_the_database(site: MeterSite) -> None:
     body = {"volume": {"size": 3, "name": "data"}}
     created = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
     assert created.status == 202, created
-    site.settle()
+    site.run_until_idle()
     levels = Pollsters(site.meterd)
     site.run(levels.look())
     name = created.body["volume"]["id"]

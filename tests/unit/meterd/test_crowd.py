@@ -22,7 +22,7 @@ from tests.support.local_cluster import POLICIES
 CLIENTS, ROUNDS = 5, 25
 
 
-class OneThread(FakeClockEnv):
+class SingleThreadEnv(FakeClockEnv):
     """Environment without threads, so that each seed gives a deterministic history."""
 
     async def offload(self, function: Callable[[], Any], *, idle: bool = False) -> Any:
@@ -83,7 +83,9 @@ async def use(random: Random, processes: list[RingPoints], number: int) -> None:
         assert actual == expected
 
 
-async def keep(random: Random, env: FakeClockEnv, points: RingPoints, over: asyncio.Event) -> None:
+async def run_upkeep(
+    random: Random, env: FakeClockEnv, points: RingPoints, over: asyncio.Event
+) -> None:
     """Run the daemon's compaction steps at random, much more often than usual."""
     while not over.is_set():
         upkeep = points.upkeep
@@ -99,13 +101,13 @@ async def keep(random: Random, env: FakeClockEnv, points: RingPoints, over: asyn
 @pytest.mark.parametrize("seed", range(8))
 def test_every_process_sees_all_acknowledged_writes(seed: int) -> None:
     async def work() -> None:
-        env, random = OneThread(), Random(seed)
+        env, random = SingleThreadEnv(), Random(seed)
         store: Any = ShakyStore(MemoryStore(env.wall_us, POLICIES), random)
         processes = [RingPoints(env, store) for _ in range(3)]
         over = asyncio.Event()
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             for points in processes:
-                group.create_task(keep(random, env, points, over))
+                group.create_task(run_upkeep(random, env, points, over))
             try:
                 await asyncio.gather(*(use(random, processes, client) for client in range(CLIENTS)))
             finally:

@@ -61,8 +61,8 @@ def test_alarms_are_disabled_when_their_project_is_deleted(
     own: MeterSite, *, with_domain: bool
 ) -> None:
     """This happens before any cleanup, and other projects' alarms are unaffected."""
-    own.make_alarm(on_metrics())
-    own.make_alarm(on_metrics(), who="other")
+    own.create_alarm(on_metrics())
+    own.create_alarm(on_metrics(), who="other")
     delete(own, with_domain=with_domain)
     assert own.run(Evaluator(own.meterd).look()) == 1
 
@@ -72,14 +72,14 @@ def test_cleanup_deletes_only_data_created_by_the_project(own: MeterSite) -> Non
     own.boot()
     for host in own.agents:
         own.measure(host, after_s=1)
-    own.make_alarm(on_event(), who="other")
+    own.create_alarm(on_event(), who="other")
     assert send(own, {"__name__": "load"}, 1, who="other").status < 300
     resource_body = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
     assert own.metric("POST", "/v1/resource/generic", resource_body, who="other").status == 201
     before = counts(own)
     assert min(before["meter_usage"], before["points"] - 1) > 0
     for number in range(12):
-        own.make_alarm(on_metrics(name=str(number)))
+        own.create_alarm(on_metrics(name=str(number)))
     quota = {"project_id": DEMO, "quotas": [{"resource": "alarms", "limit": 20}]}
     assert own.alarming("POST", "/v2/quotas", quota, who="admin").status == 201
     measured(own, RESOURCE, (1, 2))

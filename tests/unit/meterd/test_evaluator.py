@@ -22,12 +22,12 @@ DAY_S = 86_400
 
 def look(site: MeterSite, alarm: dict[str, Any]) -> dict[str, Any]:
     """Advance a minute, evaluate the alarms and return this one."""
-    site.look_at_alarms()
-    return site.seen_alarm(alarm)
+    site.evaluate_alarms()
+    return site.show_alarm(alarm)
 
 
 def test_alarm_state_follows_its_metrics(site: MeterSite, metrics: WatchedMetrics) -> None:
-    alarm = site.make_alarm(on_metrics())
+    alarm = site.create_alarm(on_metrics())
     metrics.values = (10, 60, 70)
     assert look(site, alarm)["state"] == "alarm"
     metrics.values = (60, 70, 10)
@@ -44,8 +44,8 @@ def test_metrics_are_queried_as_the_alarms_project(
     site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     """The query covers one extra period, because the last one may be incomplete."""
-    site.make_alarm(on_metrics({"aggregation_method": "rate:mean"}))
-    site.look_at_alarms()
+    site.create_alarm(on_metrics({"aggregation_method": "rate:mean"}))
+    site.evaluate_alarms()
     path, query, body, project_id = metrics.asked[-1]
     assert (path, project_id) == ("/metric/v1/aggregates", PROJECTS["demo"])
     changes = ["rateofchange", ["metric", [METRIC, "mean"]]]
@@ -59,7 +59,7 @@ def test_resource_id_is_escaped_in_the_metric_query(
     kind = "gnocchi_resources_threshold"
     metrics.add_server("a#b?c")
     rule = threshold(metric="cpu", resource_id="a#b?c", resource_type="instance")
-    alarm = site.make_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
+    alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     metrics.values = (1, 2)
     assert look(site, alarm)["state"] == "ok"
     assert metrics.asked[-1][0] == "/metric/v1/resource/generic/a%23b%3Fc/metric/cpu/measures"
@@ -75,7 +75,7 @@ def test_resource_id_is_escaped_in_the_metric_query(
 def test_query_failure_becomes_the_insufficient_data_reason(
     site: MeterSite, metrics: WatchedMetrics, name: str, reason: str
 ) -> None:
-    alarm = site.make_alarm(on_metrics({"metrics": [name]}, state="ok"))
+    alarm = site.create_alarm(on_metrics({"metrics": [name]}, state="ok"))
     metrics.values, metrics.failure = (10, 20), Unavailable("Away", "The disk rests.")
     evaluated = look(site, alarm)
     assert evaluated["state"] == "insufficient data"
@@ -84,7 +84,7 @@ def test_query_failure_becomes_the_insufficient_data_reason(
 
 def test_alarm_without_metrics_gets_a_state_reason(site: MeterSite) -> None:
     """The reason is set even if the alarm has never changed state."""
-    assert look(site, site.make_alarm(on_metrics()))["state_reason"] != "Not evaluated yet"
+    assert look(site, site.create_alarm(on_metrics()))["state_reason"] != "Not evaluated yet"
 
 
 def test_composite_alarm_queries_each_of_its_rules(
@@ -102,7 +102,7 @@ def test_composite_alarm_queries_each_of_its_rules(
     rule = {"or": [first, second]}
     metrics.add_server("web", "one")
     metrics.values = (10, 20)
-    alarm = site.make_alarm({"name": "a", "type": "composite", "composite_rule": rule})
+    alarm = site.create_alarm({"name": "a", "type": "composite", "composite_rule": rule})
     metrics.asked.clear()
     assert look(site, alarm)["state"] == "alarm"
     (_, _, body, _), (path, query, _, _) = metrics.asked
@@ -127,13 +127,13 @@ def test_inactive_and_event_alarms_are_not_evaluated(
 ) -> None:
     never = {"name": "never", "start": "0 0 31 2 *", "duration": 60}
     for definition in (on_metrics(enabled=False), on_metrics(time_constraints=[never]), on_event()):
-        site.make_alarm(definition)
-    site.look_at_alarms()
+        site.create_alarm(definition)
+    site.evaluate_alarms()
     assert metrics.asked == []
 
 
 def test_alarms_recover_after_the_clock_was_ahead(site: MeterSite, metrics: WatchedMetrics) -> None:
-    alarm, day_s = site.make_alarm(on_metrics()), 86_400
+    alarm, day_s = site.create_alarm(on_metrics()), 86_400
     metrics.values = (10, 20)
     site.env.advance(day_s)
     assert look(site, alarm)["state"] == "ok"
@@ -170,12 +170,12 @@ def test_identical_queries_of_several_alarms_run_once(
     site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     """A scaling group typically has one alarm for high load and one for low load."""
-    high = site.make_alarm(on_metrics())
-    low = site.make_alarm(on_metrics({"comparison_operator": "lt"}))
+    high = site.create_alarm(on_metrics())
+    low = site.create_alarm(on_metrics({"comparison_operator": "lt"}))
     metrics.values = (60, 70)
-    site.look_at_alarms()
+    site.evaluate_alarms()
     assert len(metrics.asked) == 1
-    assert [site.seen_alarm(alarm)["state"] for alarm in (high, low)] == ["alarm", "ok"]
+    assert [site.show_alarm(alarm)["state"] for alarm in (high, low)] == ["alarm", "ok"]
 
 
 def test_alarm_is_evaluated_by_only_one_process(site: MeterSite, metrics: WatchedMetrics) -> None:
@@ -183,7 +183,7 @@ def test_alarm_is_evaluated_by_only_one_process(site: MeterSite, metrics: Watche
 
     A slow evaluation does not overwrite a concurrent change.
     """
-    alarm = site.make_alarm(on_metrics())
+    alarm = site.create_alarm(on_metrics())
     metrics.values, evaluated_counts = (60, 70), list[int]()
 
     async def meanwhile() -> None:
@@ -206,8 +206,8 @@ def test_slow_alarms_delay_only_their_own_project(
     """Projects take turns, and alarms that were not started in time remain due."""
     monkeypatch.setattr(evaluator, "LOOK_S", 0.3)
     monkeypatch.setattr(evaluator, "AT_ONCE", 20)
-    many = [site.make_alarm(on_metrics({"metrics": [metrics.add_metric()]})) for _ in range(40)]
-    other_alarm = site.make_alarm(
+    many = [site.create_alarm(on_metrics({"metrics": [metrics.add_metric()]})) for _ in range(40)]
+    other_alarm = site.create_alarm(
         on_metrics({"metrics": [metrics.add_metric("other")]}), who="other"
     )
 
@@ -218,10 +218,10 @@ def test_slow_alarms_delay_only_their_own_project(
     metrics.values, metrics.meanwhile = (60, 70), slowly
     site.env.advance(61)
     site.run(Evaluator(site.meterd).look())
-    assert site.seen_alarm(other_alarm)["state"] == "alarm"
-    states = [site.seen_alarm(alarm)["state"] for alarm in many]
+    assert site.show_alarm(other_alarm)["state"] == "alarm"
+    states = [site.show_alarm(alarm)["state"] for alarm in many]
     assert 0 < states.count("alarm") < 10
     metrics.meanwhile = None
     while site.run(Evaluator(site.meterd).look()):
         pass
-    assert {site.seen_alarm(alarm)["state"] for alarm in many} == {"alarm"}
+    assert {site.show_alarm(alarm)["state"] for alarm in many} == {"alarm"}

@@ -66,21 +66,21 @@ def test_server_state_change_raises_an_event_alarm(site: MeterSite) -> None:
     server = site.boot()
     query = [condition("traits.instance_id", server["id"]), condition("traits.state", "stopped")]
     rule = {"event_type": "compute.instance.up*", "query": query}
-    same_project = site.make_alarm(on_event(event_rule=rule))
-    others = site.make_alarm(on_event(event_rule=rule), who="other")
+    same_project = site.create_alarm(on_event(event_rule=rule))
+    others = site.create_alarm(on_event(event_rule=rule), who="other")
     site.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
-    site.settle()
+    site.run_until_idle()
     site.run(site.notices.run_until_idle())
-    alarm = site.seen_alarm(same_project)
+    alarm = site.show_alarm(same_project)
     assert alarm["state"] == "alarm"
     assert "event_type=compute.instance.update> hits the query" in alarm["state_reason"]
-    assert site.seen_alarm(others)["state"] == "insufficient data"
+    assert site.show_alarm(others)["state"] == "insufficient data"
 
 
 def test_event_alarms_are_evaluated_after_the_servers_transaction(site: MeterSite) -> None:
     """The number of alarms does not delay the transaction, and each gets the event once."""
     event_alarms = [
-        site.make_alarm(on_event(name=str(number), repeat_actions=True)) for number in range(45)
+        site.create_alarm(on_event(name=str(number), repeat_actions=True)) for number in range(45)
     ]
     counted: list[int] = []
 
@@ -95,7 +95,7 @@ def test_event_alarms_are_evaluated_after_the_servers_transaction(site: MeterSit
         site.database.accounts.remove(count)
     assert set(counted) == {0}
     site.run(site.notices.run_until_idle())
-    assert {site.seen_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
+    assert {site.show_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
 
 
 def test_event_alarm_failure_does_not_fail_the_server_operation(
@@ -108,11 +108,11 @@ def test_event_alarm_failure_does_not_fail_the_server_operation(
     assert site.boot()["status"] == "ACTIVE"
 
 
-def heard(site: MeterSite, alarm: dict[str, Any]) -> bool:
+def was_raised(site: MeterSite, alarm: dict[str, Any]) -> bool:
     """Return True if an alarm was raised since the last call, and reset it."""
-    site.settle()
+    site.run_until_idle()
     site.run(site.notices.run_until_idle())
-    is_raised: bool = site.seen_alarm(alarm)["state"] == "alarm"
+    is_raised: bool = site.show_alarm(alarm)["state"] == "alarm"
     site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
     return is_raised
 
@@ -120,14 +120,14 @@ def heard(site: MeterSite, alarm: dict[str, Any]) -> bool:
 def waiting(site: MeterSite, *types: str) -> dict[str, dict[str, Any]]:
     """Create one alarm for each event type."""
     return {
-        event_type: site.make_alarm(on_event(event_rule={"event_type": event_type}))
+        event_type: site.create_alarm(on_event(event_rule={"event_type": event_type}))
         for event_type in types
     }
 
 
 def raised(site: MeterSite, alarms_by_type: dict[str, dict[str, Any]]) -> list[str]:
     """Return the event types whose alarms were raised since the last call."""
-    return [name for name, alarm in alarms_by_type.items() if heard(site, alarm)]
+    return [name for name, alarm in alarms_by_type.items() if was_raised(site, alarm)]
 
 
 def test_each_server_action_emits_its_event(site: MeterSite) -> None:
@@ -148,7 +148,7 @@ def test_volumes_and_snapshots_emit_events_including_deletion(site: MeterSite) -
         site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
     )
     query = [condition("traits.size", "2", kind="integer"), condition("traits.display_name", "v")]
-    gone = site.make_alarm(on_event(event_rule={"event_type": "volume.delete.*", "query": query}))
+    gone = site.create_alarm(on_event(event_rule={"event_type": "volume.delete.*", "query": query}))
 
     def request(method: str, path: str, body: Any = None) -> Any:
         reply = site.call(method, f"/v3{path}", body, prefix="/volume")
@@ -162,9 +162,9 @@ def test_volumes_and_snapshots_emit_events_including_deletion(site: MeterSite) -
     snapshot = request("POST", "/snapshots", {"snapshot": {"volume_id": name}})["snapshot"]["id"]
     assert raised(site, alarms_by_type) == ["snapshot.c*"]
     request("DELETE", f"/snapshots/{snapshot}")
-    assert (raised(site, alarms_by_type), heard(site, gone)) == (["*.delete.end"], False)
+    assert (raised(site, alarms_by_type), was_raised(site, gone)) == (["*.delete.end"], False)
     request("DELETE", f"/volumes/{name}")
-    assert heard(site, gone)
+    assert was_raised(site, gone)
 
 
 def test_every_trait_maps_to_a_column_of_its_resource() -> None:
@@ -188,7 +188,7 @@ def test_rolled_back_event_is_not_emitted(site: MeterSite) -> None:
 
     for fails in (True, False):
         site.run(work(fails=fails))
-        assert heard(site, alarm) is not fails
+        assert was_raised(site, alarm) is not fails
 
 
 def test_unsupported_event_type_is_rejected_with_a_reason(site: MeterSite) -> None:
@@ -214,7 +214,7 @@ def test_alarm_that_can_never_match_reports_it_in_its_reason(
     site: MeterSite, rule: dict[str, Any], reason: str
 ) -> None:
     """The reason is cleared when the rule is fixed, and returns if the rule breaks again."""
-    alarm = site.make_alarm(on_event(event_rule=rule))
+    alarm = site.create_alarm(on_event(event_rule=rule))
     path = f"/v2/alarms/{alarm['alarm_id']}"
 
     def after_a_look() -> str:
@@ -237,9 +237,9 @@ def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: MeterSite) -
     kind, rule = "loadbalancer_member_health", {"stack_id": "s", "autoscaling_group_id": "g"}
     definition = {"name": "a", "type": kind, f"{kind}_rule": rule}
     assert site.alarming("POST", "/v2/alarms", definition).status == 400
-    alarm = site.make_alarm(definition | {f"{kind}_rule": rule | {"pool_id": "p"}})
-    site.look_at_alarms()
-    evaluated = site.seen_alarm(alarm)
+    alarm = site.create_alarm(definition | {f"{kind}_rule": rule | {"pool_id": "p"}})
+    site.evaluate_alarms()
+    evaluated = site.show_alarm(alarm)
     assert evaluated["state"] == "insufficient data"
     assert evaluated["state_reason"].endswith("no load balancers, and so no pool p")
 
@@ -252,9 +252,9 @@ class Listener:
 
     def __init__(self, site: MeterSite, webhook: Webhook) -> None:
         self.site, self.webhook = site, webhook
-        self.alarm = site.make_alarm(on_event(repeat_actions=True, alarm_actions=[webhook.url]))
+        self.alarm = site.create_alarm(on_event(repeat_actions=True, alarm_actions=[webhook.url]))
 
-    def ask(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
+    def request(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Send a request that must succeed. `path` starts with the service prefix."""
         prefix, _, rest = path[1:].partition("/")
         reply = self.site.call(method, f"/{rest}", body, prefix=f"/{prefix}", **options)
@@ -263,7 +263,7 @@ class Listener:
 
     def events(self) -> list[tuple[str, dict[str, Any]]]:
         """Return the type and traits of each event since the last call."""
-        self.site.settle()
+        self.site.run_until_idle()
         self.site.run(self.site.notices.run_until_idle())
         received = [payload["reason_data"]["event"] for _, payload in self.webhook.told]
         self.webhook.told.clear()
@@ -312,11 +312,11 @@ def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
 
 def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
     path = f"/compute/v2.1/servers/{listener.site.boot()['id']}/os-volume_attachments"
-    name = listener.ask("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    name = listener.request("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
-    listener.ask("POST", path, {"volumeAttachment": {"volumeId": name}})
+    listener.request("POST", path, {"volumeAttachment": {"volumeId": name}})
     assert listener.types(SERVER) == ["volume.attach"]
-    listener.ask("DELETE", f"{path}/{name}")
+    listener.request("DELETE", f"{path}/{name}")
     assert listener.types(SERVER) == ["volume.detach"]
 
 
@@ -348,7 +348,7 @@ def test_failed_action_emits_the_matching_error_event(
         site.env.advance(20)
         site.report(next(host for host in site.fakes if host != dead))
     path = f"/compute/v2.1/servers/{server['id']}/action"
-    listener.ask("POST", path, {action: body}, who="demo:admin", version="2.90")
+    listener.request("POST", path, {action: body}, who="demo:admin", version="2.90")
     too_late = {"attempts": 1, "deadline_us": 0}
     site.volumes.do(lambda db: rows.update_where(db, JOBS.table, too_late, sa.true()))
     assert listener.types(SERVER) == [f"{told}.error"]
@@ -356,20 +356,20 @@ def test_failed_action_emits_the_matching_error_event(
 
 def test_image_emits_one_activate_event_for_any_data_source(listener: Listener) -> None:
     image_body = {"disk_format": "raw", "container_format": "bare"}
-    path = f"/image/v2/images/{listener.ask('POST', '/image/v2/images', image_body)['id']}"
+    path = f"/image/v2/images/{listener.request('POST', '/image/v2/images', image_body)['id']}"
     assert listener.types("image.") == ["create"]
-    listener.ask("PUT", f"{path}/file", raw=b"1", content_type="application/octet-stream")
+    listener.request("PUT", f"{path}/file", raw=b"1", content_type="application/octet-stream")
     assert listener.types("image.") == ["activate"]
     for action in ("deactivate", "reactivate"):
-        listener.ask("POST", f"{path}/actions/{action}")
-    listener.ask("DELETE", path)
+        listener.request("POST", f"{path}/actions/{action}")
+    listener.request("DELETE", path)
     assert listener.types("image.") == ["delete"]
     listener.site.act(listener.site.boot()["id"], "createImage", {"name": "copy"})
     assert listener.types("image.") == ["activate", "create"]
-    name = listener.ask("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    name = listener.request("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
     upload = {"os-volume_upload_image": {"image_name": "copy", "disk_format": "raw"}}
-    listener.ask("POST", f"/volume/v3/volumes/{name}/action", upload)
+    listener.request("POST", f"/volume/v3/volumes/{name}/action", upload)
     assert listener.types("image.") == ["activate", "create"]
 
 
@@ -377,7 +377,7 @@ def test_restore_manage_and_unmanage_emit_create_and_delete_events(
     listener: Listener,
 ) -> None:
     def post(path: str, body: Any) -> Any:
-        response = listener.ask("POST", f"/volume/v3{path}", body, who="demo:admin")
+        response = listener.request("POST", f"/volume/v3{path}", body, who="demo:admin")
         return response and next(iter(response.values()))
 
     name = post("/volumes", {"volume": {"size": 1}})["id"]
@@ -395,7 +395,7 @@ def test_restore_manage_and_unmanage_emit_create_and_delete_events(
     snapshot_body = {"volume_id": name, "ref": {"source-name": f"snapshot-{pin}"}}
     pin = post("/os-snapshot-manage", {"snapshot": snapshot_body})["id"]
     assert listener.types() == ["snapshot.create.end"]
-    listener.ask("DELETE", f"/volume/v3/snapshots/{pin}")
+    listener.request("DELETE", f"/volume/v3/snapshots/{pin}")
     listener.events()
     post(f"/volumes/{name}/action", {"os-unmanage": {}})
     assert listener.types() == ["volume.delete.end"]
@@ -405,26 +405,28 @@ def test_restore_manage_and_unmanage_emit_create_and_delete_events(
 
 def test_floating_ips_emit_events(listener: Listener) -> None:
     outside = {"network": {"name": "outside", "router:external": True}}
-    network = listener.ask("POST", "/network/v2.0/networks", outside, who="admin")["network"]["id"]
+    network = listener.request("POST", "/network/v2.0/networks", outside, who="admin")["network"][
+        "id"
+    ]
     subnet = {"network_id": network, "ip_version": 4, "cidr": "203.0.113.0/24"}
-    listener.ask("POST", "/network/v2.0/subnets", {"subnet": subnet}, who="admin")
+    listener.request("POST", "/network/v2.0/subnets", {"subnet": subnet}, who="admin")
     path = "/network/v2.0/floatingips"
-    created = listener.ask("POST", path, {"floatingip": {"floating_network_id": network}})
+    created = listener.request("POST", path, {"floatingip": {"floating_network_id": network}})
     assert listener.types() == ["floatingip.create.end"]
-    listener.ask("DELETE", f"{path}/{created['floatingip']['id']}")
+    listener.request("DELETE", f"{path}/{created['floatingip']['id']}")
     assert listener.types() == ["floatingip.delete.end"]
 
 
 def losses(listener: Listener) -> list[str]:
     """Return the action URLs that the alarm's history records as failed."""
-    history = listener.ask("GET", f"/alarming/v2/alarms/{listener.alarm['alarm_id']}/history")
+    history = listener.request("GET", f"/alarming/v2/alarms/{listener.alarm['alarm_id']}/history")
     failed = (change for change in history if change["type"] == "action failed")
     return [json.loads(failure["detail"])["action"] for failure in failed]
 
 
 def test_repeating_alarm_notifies_for_every_event(listener: Listener) -> None:
     """This includes events that arrive during another notification."""
-    names = [listener.ask("POST", "/image/v2/images", {})["id"] for _ in range(5)]
+    names = [listener.request("POST", "/image/v2/images", {})["id"] for _ in range(5)]
     assert sorted(traits["resource_id"] for _, traits in listener.events()) == sorted(names)
     assert losses(listener) == []
 

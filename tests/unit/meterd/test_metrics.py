@@ -16,108 +16,113 @@ FOUR = [{"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number
 @pytest.fixture(autouse=True)
 def policy(metric: GnocchiSite) -> None:
     """Create the archive policy that all metrics in this module use."""
-    assert metric.ask("POST", "/archive_policy", MINUTE, who="root").status == 201
+    assert metric.call_api("POST", "/archive_policy", MINUTE, who="root").status == 201
 
 
-def make(metric: GnocchiSite, who: str = "ann", **more: Any) -> str:
-    reply = metric.ask("POST", "/metric", {"archive_policy_name": "minute", **more}, who=who)
+def create_metric(metric: GnocchiSite, who: str = "ann", **more: Any) -> str:
+    reply = metric.call_api("POST", "/metric", {"archive_policy_name": "minute", **more}, who=who)
     assert reply.status == 201, reply
     return str(reply.body["id"])
 
 
 def measure(metric: GnocchiSite, name: str, measures: Any = FOUR, who: str = "ann") -> int:
-    return metric.ask("POST", f"/metric/{name}/measures", measures, who=who).status
+    return metric.call_api("POST", f"/metric/{name}/measures", measures, who=who).status
 
 
 def values(metric: GnocchiSite, name: str, query: str = "") -> list[float]:
-    return [point[2] for point in metric.ask("GET", f"/metric/{name}/measures{query}").body]
+    return [point[2] for point in metric.call_api("GET", f"/metric/{name}/measures{query}").body]
 
 
 def test_measures_are_readable_immediately_after_writing(metric: GnocchiSite) -> None:
-    name = make(metric)
+    name = create_metric(metric)
     assert measure(metric, name) == 202
-    points = metric.ask("GET", f"/metric/{name}/measures").body
+    points = metric.call_api("GET", f"/metric/{name}/measures").body
     assert points[0] == ["2020-01-01T00:01:00+00:00", 60.0, 1.0]
     assert [point[2] for point in points] == [1, 2, 3]
 
 
 def test_extending_a_policy_reveals_older_points(metric: GnocchiSite) -> None:
-    name = make(metric)
+    name = create_metric(metric)
     measure(metric, name)
     longer = {"definition": [{"granularity": 60, "points": 9}]}
-    assert metric.ask("PATCH", "/archive_policy/minute", longer, who="root").status == 200
+    assert metric.call_api("PATCH", "/archive_policy/minute", longer, who="root").status == 200
     assert values(metric, name) == [0, 1, 2, 3]
 
 
 def test_resending_measures_is_idempotent(metric: GnocchiSite) -> None:
-    name = make(metric)
+    name = create_metric(metric)
     measure(metric, name)
     measure(metric, name)
     assert values(metric, name, "?aggregation=count") == [1, 1, 1]
 
 
 def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiSite) -> None:
-    name = make(metric)
+    name = create_metric(metric)
     assert measure(metric, name, who="eve") == 403
-    assert metric.ask("GET", f"/metric/{name}/measures", who="eve").status == 403
-    assert metric.ask("DELETE", f"/metric/{name}", who="eve").status == 403
-    assert metric.ask("GET", "/metric", who="eve").body == []
-    batch = metric.ask("POST", "/batch/metrics/measures", {name: FOUR}, who="eve")
+    assert metric.call_api("GET", f"/metric/{name}/measures", who="eve").status == 403
+    assert metric.call_api("DELETE", f"/metric/{name}", who="eve").status == 403
+    assert metric.call_api("GET", "/metric", who="eve").body == []
+    batch = metric.call_api("POST", "/batch/metrics/measures", {name: FOUR}, who="eve")
     tree = {"operations": ["metric", name, "mean"]}
-    assert (batch.status, metric.ask("POST", "/aggregates", tree, who="eve").status) == (403, 403)
+    assert (batch.status, metric.call_api("POST", "/aggregates", tree, who="eve").status) == (
+        403,
+        403,
+    )
 
 
 def test_resource_owner_can_read_its_metrics(metric: GnocchiSite) -> None:
     resource = {"id": "x", "project_id": "of-bob", "metrics": {"cpu": {}}}
-    resource = metric.ask("POST", "/resource/generic", resource, who="root").body
+    resource = metric.call_api("POST", "/resource/generic", resource, who="root").body
     name = resource["metrics"]["cpu"]
-    assert [listed["id"] for listed in metric.ask("GET", "/metric", who="bob").body] == [name]
-    assert metric.ask("GET", f"/metric/{name}/measures", who="bob").status == 200
+    assert [listed["id"] for listed in metric.call_api("GET", "/metric", who="bob").body] == [name]
+    assert metric.call_api("GET", f"/metric/{name}/measures", who="bob").status == 200
     assert measure(metric, name, who="bob") == 403
 
 
 def test_deleting_a_metric_deletes_its_points(metric: GnocchiSite) -> None:
-    name = make(metric)
+    name = create_metric(metric)
     measure(metric, name)
-    assert metric.ask("DELETE", f"/metric/{name}").status == 204
+    assert metric.call_api("DELETE", f"/metric/{name}").status == 204
     assert metric.run(metric.points.metric_ids()) == []
 
 
 def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiSite) -> None:
-    live, lost = make(metric), make(metric)
+    live, lost = create_metric(metric), create_metric(metric)
     for name in (live, lost):
         measure(metric, name)
     table = metric.points._series
-    metric.ask("DELETE", f"/metric/{lost}")
+    metric.call_api("DELETE", f"/metric/{lost}")
     table[lost] = table[live]  # Simulate a crash after the metric's row was deleted.
     assert metric.run(sweep(metric.service)) == 1
     assert metric.run(metric.points.metric_ids()) == [live]
 
 
 def test_batch_creates_missing_metrics_on_request(metric: GnocchiSite) -> None:
-    metric.ask("POST", "/resource/generic", {"id": "x"})
+    metric.call_api("POST", "/resource/generic", {"id": "x"})
     body = {"x": {"cpu": {"archive_policy_name": "minute", "measures": FOUR}}}
     path = "/batch/resources/metrics/measures"
-    assert metric.ask("POST", path, body).status == 400
-    assert metric.ask("POST", f"{path}?create_metrics=true", body).status == 202
-    assert len(metric.ask("GET", "/resource/generic/x/metric/cpu/measures").body) == 3
+    assert metric.call_api("POST", path, body).status == 400
+    assert metric.call_api("POST", f"{path}?create_metrics=true", body).status == 202
+    assert len(metric.call_api("GET", "/resource/generic/x/metric/cpu/measures").body) == 3
 
 
 def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiSite) -> None:
-    resource_id = metric.ask("POST", "/resource/generic", {"id": "x"}).body["id"]
+    resource_id = metric.call_api("POST", "/resource/generic", {"id": "x"}).body["id"]
     path = "/batch/resources/metrics/measures?create_metrics=true"
-    assert metric.ask("POST", path, {resource_id: {"cpu": FOUR}}, who="eve").status == 403
+    assert metric.call_api("POST", path, {resource_id: {"cpu": FOUR}}, who="eve").status == 403
     assert (
-        metric.ask("POST", f"/resource/generic/{resource_id}/metric", {"a": {}}, who="eve").status
+        metric.call_api(
+            "POST", f"/resource/generic/{resource_id}/metric", {"a": {}}, who="eve"
+        ).status
         == 403
     )
     metric_body = {"name": "cpu", "resource_id": resource_id}
-    assert metric.ask("POST", "/metric", metric_body, who="eve").status == 403
+    assert metric.call_api("POST", "/metric", metric_body, who="eve").status == 403
 
 
 def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: GnocchiSite) -> None:
-    body = {"id": "x", "metrics": {"cpu": make(metric)}}
-    assert metric.ask("POST", "/resource/generic", body, who="eve").status == 400
+    body = {"id": "x", "metrics": {"cpu": create_metric(metric)}}
+    assert metric.call_api("POST", "/resource/generic", body, who="eve").status == 400
 
 
 @pytest.mark.parametrize(
@@ -134,35 +139,37 @@ def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: Gnocch
     ],
 )
 def test_invalid_measures_are_rejected(metric: GnocchiSite, measures: Any) -> None:
-    assert measure(metric, make(metric), measures) == 400
+    assert measure(metric, create_metric(metric), measures) == 400
 
 
 def test_archive_policy_in_use_cannot_be_deleted(metric: GnocchiSite) -> None:
-    name = make(metric)
-    assert metric.ask("DELETE", "/archive_policy/minute", who="root").status == 400
-    metric.ask("DELETE", f"/metric/{name}")
-    assert metric.ask("DELETE", "/archive_policy/minute", who="root").status == 204
+    name = create_metric(metric)
+    assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 400
+    metric.call_api("DELETE", f"/metric/{name}")
+    assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 204
 
 
 def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiSite) -> None:
     rule_body = {"name": "<b>"}
-    page = metric.ask("POST", "/archive_policy_rule", rule_body, who="root", accept="text/html")
+    page = metric.call_api(
+        "POST", "/archive_policy_rule", rule_body, who="root", accept="text/html"
+    )
     assert page.headers["content-type"].startswith("text/html")
-    gone = metric.ask("GET", "/archive_policy/%3Cb%3E", accept="*/*")
+    gone = metric.call_api("GET", "/archive_policy/%3Cb%3E", accept="*/*")
     assert b"Archive policy &lt;b&gt; does not exist" in gone.raw
 
 
 def test_batch_with_two_spellings_of_a_metric_id_is_rejected(metric: GnocchiSite) -> None:
     """Two spellings of one ID would give two lists, and one of them would be lost."""
-    name = make(metric)
+    name = create_metric(metric)
     body = {name: FOUR, name.upper(): FOUR}
-    assert metric.ask("POST", "/batch/metrics/measures", body).status == 400
+    assert metric.call_api("POST", "/batch/metrics/measures", body).status == 400
 
 
 def test_search_conditions_are_limited_to_the_database_maximum(metric: GnocchiSite) -> None:
     def search(count: int) -> int:
         conditions = [{"=": {"user_id": str(number)}} for number in range(count)]
-        return metric.ask("POST", "/search/resource/generic", {"or": conditions}).status
+        return metric.call_api("POST", "/search/resource/generic", {"or": conditions}).status
 
     assert search(890) == 200
     assert search(1100) == 400

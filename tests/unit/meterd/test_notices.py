@@ -42,10 +42,10 @@ def test_webhook_is_notified_of_a_state_change(
 ) -> None:
     """The notification is sent once, with Aodh's payload."""
     url = f"{webhook.url}/up?a=b"
-    alarm = site.make_alarm(on_metrics(alarm_actions=[url], severity="critical"))
+    alarm = site.create_alarm(on_metrics(alarm_actions=[url], severity="critical"))
     metrics.values = HIGH
-    site.look_at_alarms()
-    site.look_at_alarms()
+    site.evaluate_alarms()
+    site.evaluate_alarms()
     ((path, payload),) = webhook.told
     reason = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
     data = {"type": "threshold", "disposition": "outside", "count": 2, "most_recent": 70.0}
@@ -64,10 +64,10 @@ def test_webhook_is_notified_of_a_state_change(
 def test_repeating_alarm_notifies_every_minute(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    site.create_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values = HIGH
     for _ in range(3):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert [payload["previous"] for _, payload in webhook.told] == [
         "insufficient data",
         "alarm",
@@ -79,10 +79,10 @@ def test_only_the_failed_webhook_is_retried(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     urls = [f"{webhook.url}/a", f"{webhook.url}/b"]
-    site.make_alarm(on_metrics(alarm_actions=urls))
+    site.create_alarm(on_metrics(alarm_actions=urls))
     metrics.values, webhook.statuses = HIGH, [503, 200]
-    site.look_at_alarms()
-    site.look_at_alarms()
+    site.evaluate_alarms()
+    site.evaluate_alarms()
     assert [path for path, _ in webhook.told] == ["/a", "/b", "/a"]
 
 
@@ -90,13 +90,13 @@ def test_undeliverable_notification_is_eventually_abandoned(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """No repeat notifications are queued while the first one is being retried."""
-    alarm = site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    alarm = site.create_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values, webhook.statuses = HIGH, [503] * 100
     for _ in range(5):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert {payload["previous"] for _, payload in webhook.told} == {"insufficient data"}
     for _ in range(10):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert webhook.told[-1][1]["previous"] == "alarm"
     assert [failure["action"] for failure in failures(site, alarm)] == [webhook.url]
 
@@ -106,12 +106,12 @@ def test_notifications_are_delivered_in_order(
 ) -> None:
     """Each notification waits until the previous one has been delivered."""
     urls = [webhook.url]
-    site.make_alarm(on_metrics(alarm_actions=urls, ok_actions=urls))
+    site.create_alarm(on_metrics(alarm_actions=urls, ok_actions=urls))
     webhook.statuses = [503]
     for values in (HIGH, LOW):
         metrics.values = values
-        site.look_at_alarms()
-    site.look_at_alarms()
+        site.evaluate_alarms()
+    site.evaluate_alarms()
     assert [payload["current"] for _, payload in webhook.told] == ["alarm", "alarm", "ok"]
 
 
@@ -119,10 +119,10 @@ def test_webhook_redirects_are_not_followed(
     site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """A redirect counts as a final response, so it is neither followed nor retried."""
-    alarm = site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
+    alarm = site.create_alarm(on_metrics(alarm_actions=[webhook.url]))
     metrics.values, webhook.statuses = HIGH, [302]
-    site.look_at_alarms()
-    site.look_at_alarms()
+    site.evaluate_alarms()
+    site.evaluate_alarms()
     assert len(webhook.told) == 1
     assert failures(site, alarm) == [{"action": webhook.url, "reason": "the answer is 302"}]
 
@@ -139,11 +139,11 @@ def test_host_name_resolving_to_a_private_address_is_blocked(
         del host
         return [(2, 1, 6, "", ("10.0.0.1", port))]
 
-    alarm = site.make_alarm(on_metrics(alarm_actions=["http://no.where/"]))
+    alarm = site.create_alarm(on_metrics(alarm_actions=["http://no.where/"]))
     monkeypatch.setattr(site.loop, "getaddrinfo", getaddrinfo, raising=False)
     metrics.values = HIGH
     with caplog.at_level(logging.WARNING):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert "10.0.0.1 is not public" in caplog.text
     assert failures(site, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
 
@@ -156,13 +156,13 @@ def test_webhook_allow_list_changes_apply_without_a_restart(
     site.choose("")
     assert site.alarming("POST", "/v2/alarms", definition).status == 400
     site.choose("webhooks: {allow: [127.0.0.0/8]}")
-    alarm = site.make_alarm(definition)
+    alarm = site.create_alarm(definition)
     metrics.values = HIGH
-    site.look_at_alarms()
+    site.evaluate_alarms()
     assert (len(webhook.told), failures(site, alarm)) == (1, [])
     site.choose("webhooks: {allow: [10.0.0.0/8]}")
     for _ in range(3):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert (len(webhook.told), len(failures(site, alarm))) == (1, 1)
 
 
@@ -174,7 +174,7 @@ def test_alarm_notifies_on_losing_and_regaining_its_data(
     The alarm is sent again because the state in between is unknown.
     """
     urls = [webhook.url]
-    site.make_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
+    site.create_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
     metrics.values = HIGH
     for failure in (
         None,
@@ -184,7 +184,7 @@ def test_alarm_notifies_on_losing_and_regaining_its_data(
         None,
     ):
         metrics.failure = failure
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert [payload["current"] for _, payload in webhook.told] == [
         "alarm",
         "insufficient data",
@@ -196,10 +196,10 @@ def test_log_action_writes_a_log_line(
     site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     rule = {"metrics": [metrics.add_metric("admin")]}
-    site.make_alarm(on_metrics(rule, alarm_actions=["log://"]), who="admin")
+    site.create_alarm(on_metrics(rule, alarm_actions=["log://"]), who="admin")
     metrics.values = HIGH
     with caplog.at_level(logging.INFO):
-        site.look_at_alarms()
+        site.evaluate_alarms()
     assert "from insufficient data to alarm: Transition to alarm" in caplog.text
 
 
@@ -232,14 +232,14 @@ def test_scaling_policy_is_signalled_as_the_alarms_owner(
 ) -> None:
     """Signals are rejected once the owner has left the project."""
     site.make(group())
-    alarm = site.make_alarm(on_metrics(alarm_actions=[by_right(site, "up")]))
+    alarm = site.create_alarm(on_metrics(alarm_actions=[by_right(site, "up")]))
     metrics.values = HIGH
-    site.look_at_alarms()
+    site.evaluate_alarms()
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     assert site.told() == {"size": 2}
     site.left.add(alarm["user_id"])
     site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
-    site.look_at_alarms()
+    site.evaluate_alarms()
     site.left.clear()
     assert "its owner may change nothing" in caplog.text
     assert site.told() == {"size": 2}
@@ -263,7 +263,7 @@ def test_stack_scales_up_and_down_with_its_load(site: MeterSite, metrics: Watche
     metrics.add_server("web", site.row()["id"])
     for values, size in ((HIGH, 2), (HIGH, 3), (HIGH, 3), (LOW, 2), (LOW, 1)):
         metrics.values = list(accumulate(values, initial=0))
-        site.look_at_alarms()
+        site.evaluate_alarms()
         assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
         assert site.told() == {"size": size}
     assert metrics.asked[-1][2]["search"] == {"=": {"server_group": site.row()["id"]}}

@@ -26,7 +26,7 @@ class Dense(MemoryPoints):
         return {metric_id: Series(times, times % 7 + 0.5) for metric_id in metric_ids}
 
 
-def asked(query: str, *, series: int = 1, steps: int = 1) -> dict[str, Any]:
+def query_request(query: str, *, series: int = 1, steps: int = 1) -> dict[str, Any]:
     end_ms = SAMPLES * 1000
     return {
         "query": query,
@@ -48,7 +48,7 @@ def asked(query: str, *, series: int = 1, steps: int = 1) -> dict[str, Any]:
 )
 def test_too_deep_expression_is_rejected(query: str) -> None:
     with pytest.raises(QueryRefused, match="at most"):
-        asyncio.run(evaluate(MemoryPoints(), asked(query)))
+        asyncio.run(evaluate(MemoryPoints(), query_request(query)))
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_too_deep_expression_is_rejected(query: str) -> None:
 )
 def test_out_of_range_times_are_rejected(query: str) -> None:
     with pytest.raises(QueryRefused, match="out of range"):
-        asyncio.run(evaluate(MemoryPoints(), asked(query)))
+        asyncio.run(evaluate(MemoryPoints(), query_request(query)))
 
 
 def test_label_length_is_limited() -> None:
@@ -66,25 +66,25 @@ def test_label_length_is_limited() -> None:
     for _ in range(15):
         query = f'label_join({query},"a","-","a","a")'
     with pytest.raises(QueryRefused, match="a label has at most"):
-        asyncio.run(evaluate(MemoryPoints(), asked(query, series=0)))
+        asyncio.run(evaluate(MemoryPoints(), query_request(query, series=0)))
 
 
 def test_too_many_subquery_steps_are_rejected_before_allocation() -> None:
     with pytest.raises(QueryRefused, match="steps"):
-        asyncio.run(evaluate(MemoryPoints(), asked("vector(1)[9999y:1ms]", series=0)))
+        asyncio.run(evaluate(MemoryPoints(), query_request("vector(1)[9999y:1ms]", series=0)))
 
 
 def test_repeated_selector_counts_against_the_value_limit() -> None:
     query = " or ".join(f"x * {number}" for number in range(90))
     many_series = [(ONE[0], ONE[1] | {"number": str(number)}) for number in range(100)]
-    request = asked(query, steps=10_000) | {"series": [many_series]}
+    request = query_request(query, steps=10_000) | {"series": [many_series]}
     with pytest.raises(QueryRefused, match="too many series and steps"):
         asyncio.run(evaluate(Dense(), request))
 
 
 def test_count_values_counts_at_each_step() -> None:
     query = 'count_values("v", x or label_replace(vector(NaN), "a", "b", "", ""))'
-    response = asyncio.run(evaluate(Dense(), asked(query)))
+    response = asyncio.run(evaluate(Dense(), query_request(query)))
     counts = {sample["metric"]["v"]: sample["value"][1] for sample in response["result"]}
     assert counts == {"6.5": "1", "NaN": "1"}
 
@@ -92,7 +92,7 @@ def test_count_values_counts_at_each_step() -> None:
 @pytest.mark.parametrize("query", ["quantile_over_time(0.5, x[2h])", "stddev_over_time(x[2h])"])
 def test_long_query_yields_to_other_tasks(query: str) -> None:
     async def turns() -> int:
-        working = asyncio.create_task(evaluate(Dense(), asked(query, steps=9000)))
+        working = asyncio.create_task(evaluate(Dense(), query_request(query, steps=9000)))
         count = 0
         while not working.done():
             await asyncio.sleep(0.01)
@@ -108,18 +108,18 @@ def test_cancelled_query_stops_running() -> None:
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1):
                 await evaluate(
-                    Dense(), asked("deriv(x[2h])", steps=9000) | {"series": [[ONE] * 50]}
+                    Dense(), query_request("deriv(x[2h])", steps=9000) | {"series": [[ONE] * 50]}
                 )
         async with asyncio.timeout(10):
             for _ in range(2):  # Run one query for each evaluation slot.
-                await evaluate(Dense(), asked("x"))
+                await evaluate(Dense(), query_request("x"))
 
     asyncio.run(left())
 
 
 def test_holt_winters_limits_its_samples() -> None:
     with pytest.raises(QueryRefused, match="samples"):
-        asyncio.run(evaluate(Dense(), asked("holt_winters(x[2h], 0.5, 0.5)", steps=9000)))
+        asyncio.run(evaluate(Dense(), query_request("holt_winters(x[2h], 0.5, 0.5)", steps=9000)))
 
 
 @pytest.mark.parametrize("name", sorted(range_functions.ONE_BY_ONE))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from computed.agent.meters import Meters, measure_for_ever, next_look_us
+from computed.agent.meters import Meters, measure_forever, next_poll_us
 from computed.agent.outbox import BATCHES_MAX, Outbox
 from computed.agent.readings import Busy, cpu_util, of_parts, of_server
 from core.errors import Corrupt
@@ -81,10 +81,10 @@ def test_devices_are_reported_individually() -> None:
 
 
 def test_each_host_polls_once_per_interval_at_its_own_offset() -> None:
-    first = next_look_us("one", 60, 10**15)
+    first = next_poll_us("one", 60, 10**15)
     assert 0 < first - 10**15 <= MINUTE_US
-    assert next_look_us("one", 60, first) == first + MINUTE_US
-    assert next_look_us("other", 60, 10**15) != first
+    assert next_poll_us("one", 60, first) == first + MINUTE_US
+    assert next_poll_us("other", 60, 10**15) != first
 
 
 def signed(outbox: Outbox) -> bytes:
@@ -149,7 +149,7 @@ def test_metering_failure_does_not_stop_the_agent(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     async def run() -> None:
-        task = asyncio.create_task(measure_for_ever(opened))
+        task = asyncio.create_task(measure_forever(opened))
         for _ in range(3):
             await begun.wait()
             begun.clear()

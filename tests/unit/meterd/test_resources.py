@@ -14,8 +14,10 @@ from tests.support.gnocchi_harness import GnocchiSite
 VOLUME = {"display_name": "disk", "volume_type": "fast"}
 
 
-def make(metric: GnocchiSite, name: str = "one", who: str = "ann", **more: Any) -> Any:
-    reply = metric.ask("POST", "/resource/volume", {"id": name, **VOLUME, **more}, who=who)
+def create_volume_resource(
+    metric: GnocchiSite, name: str = "one", who: str = "ann", **more: Any
+) -> Any:
+    reply = metric.call_api("POST", "/resource/volume", {"id": name, **VOLUME, **more}, who=who)
     assert reply.status == 201, reply
     return reply.body
 
@@ -25,68 +27,73 @@ def names(reply: Any) -> list[str]:
 
 
 def test_non_uuid_name_maps_to_a_different_id_for_each_user(metric: GnocchiSite) -> None:
-    created = make(metric)
-    assert metric.ask("GET", "/resource/volume/one").body["id"] == created["id"]
-    assert make(metric, who="bob")["id"] != created["id"]
+    created = create_volume_resource(metric)
+    assert metric.call_api("GET", "/resource/volume/one").body["id"] == created["id"]
+    assert create_volume_resource(metric, who="bob")["id"] != created["id"]
 
 
 def test_update_keeps_the_previous_revision(metric: GnocchiSite) -> None:
-    make(metric)
-    metric.ask("PATCH", "/resource/volume/one", {"volume_type": "slow"})
-    metric.ask("PATCH", "/resource/volume/one", {"volume_type": "slow"})
-    history = metric.ask("GET", "/resource/volume/one/history").body
+    create_volume_resource(metric)
+    metric.call_api("PATCH", "/resource/volume/one", {"volume_type": "slow"})
+    metric.call_api("PATCH", "/resource/volume/one", {"volume_type": "slow"})
+    history = metric.call_api("GET", "/resource/volume/one/history").body
     assert [revision["volume_type"] for revision in history] == ["fast", "slow"]
     assert history[0]["revision_end"] == history[1]["revision_start"]
 
 
 def test_resource_is_visible_only_to_its_project(metric: GnocchiSite) -> None:
-    make(metric, "for-bob", who="root", project_id="of-bob")
-    make(metric, "for-nobody")
-    assert names(metric.ask("GET", "/resource/volume", who="bob")) == ["for-bob"]
-    assert names(metric.ask("GET", "/resource/volume", who="root")) == ["for-bob", "for-nobody"]
-    search_reply = metric.ask("POST", "/search/resource/generic", {}, who="bob")
+    create_volume_resource(metric, "for-bob", who="root", project_id="of-bob")
+    create_volume_resource(metric, "for-nobody")
+    assert names(metric.call_api("GET", "/resource/volume", who="bob")) == ["for-bob"]
+    assert names(metric.call_api("GET", "/resource/volume", who="root")) == [
+        "for-bob",
+        "for-nobody",
+    ]
+    search_reply = metric.call_api("POST", "/search/resource/generic", {}, who="bob")
     assert names(search_reply) == ["for-bob"]
 
 
 def test_owning_project_may_read_but_not_modify(metric: GnocchiSite) -> None:
-    path = f"/resource/volume/{make(metric, who='root', project_id='of-bob')['id']}"
-    assert metric.ask("GET", path, who="bob").status == 200
-    assert metric.ask("PATCH", path, {"display_name": "x"}, who="bob").status == 403
-    assert metric.ask("DELETE", path, who="bob").status == 403
-    assert metric.ask("GET", path, who="eve").status == 403
+    path = (
+        f"/resource/volume/{create_volume_resource(metric, who='root', project_id='of-bob')['id']}"
+    )
+    assert metric.call_api("GET", path, who="bob").status == 200
+    assert metric.call_api("PATCH", path, {"display_name": "x"}, who="bob").status == 403
+    assert metric.call_api("DELETE", path, who="bob").status == 403
+    assert metric.call_api("GET", path, who="eve").status == 403
 
 
 def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiSite) -> None:
-    make(metric, "mine")
-    make(metric, "measured", who="root", project_id="of-ann")
+    create_volume_resource(metric, "mine")
+    create_volume_resource(metric, "measured", who="root", project_id="of-ann")
     query = {"like": {"display_name": "di%"}}
-    assert metric.ask("DELETE", "/resource/volume", query, who="bob").body == {"deleted": 0}
-    assert metric.ask("DELETE", "/resource/volume", query).body == {"deleted": 1}
-    assert names(metric.ask("GET", "/resource/volume")) == ["measured"]
+    assert metric.call_api("DELETE", "/resource/volume", query, who="bob").body == {"deleted": 0}
+    assert metric.call_api("DELETE", "/resource/volume", query).body == {"deleted": 1}
+    assert names(metric.call_api("GET", "/resource/volume")) == ["measured"]
 
 
 def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiSite) -> None:
-    make(metric)
+    create_volume_resource(metric)
     other_project = {"project_id": "of-bob"}
-    assert metric.ask("POST", "/resource/volume", {"id": "x", **other_project}).status == 403
-    assert metric.ask("PATCH", "/resource/volume/one", other_project).status == 403
-    assert metric.ask("PATCH", "/resource/volume/one", {"project_id": "of-ann"}).status == 200
+    assert metric.call_api("POST", "/resource/volume", {"id": "x", **other_project}).status == 403
+    assert metric.call_api("PATCH", "/resource/volume/one", other_project).status == 403
+    assert metric.call_api("PATCH", "/resource/volume/one", {"project_id": "of-ann"}).status == 200
 
 
 def test_empty_query_deletes_nothing(metric: GnocchiSite) -> None:
-    make(metric)
-    assert metric.ask("DELETE", "/resource/volume").status == 400
-    assert metric.ask("DELETE", "/resource/volume", {}).status == 400
-    assert len(metric.ask("GET", "/resource/volume").body) == 1
+    create_volume_resource(metric)
+    assert metric.call_api("DELETE", "/resource/volume").status == 400
+    assert metric.call_api("DELETE", "/resource/volume", {}).status == 400
+    assert len(metric.call_api("GET", "/resource/volume").body) == 1
 
 
 def test_etag_conditions_apply_to_the_version_that_was_read(metric: GnocchiSite) -> None:
-    make(metric)
-    tag = metric.ask("GET", "/resource/volume/one").headers["etag"]
+    create_volume_resource(metric)
+    tag = metric.call_api("GET", "/resource/volume/one").headers["etag"]
     change = {"display_name": "x"}
-    assert metric.ask("GET", "/resource/volume/one", if_none_match=tag).status == 304
-    assert metric.ask("PATCH", "/resource/volume/one", change, if_match=tag).status == 200
-    assert metric.ask("PATCH", "/resource/volume/one", change, if_match=tag).status == 412
+    assert metric.call_api("GET", "/resource/volume/one", if_none_match=tag).status == 304
+    assert metric.call_api("PATCH", "/resource/volume/one", change, if_match=tag).status == 200
+    assert metric.call_api("PATCH", "/resource/volume/one", change, if_match=tag).status == 412
 
 
 def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) -> None:
@@ -95,13 +102,13 @@ def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) ->
         "on": {"type": "bool", "required": False},
         "since": {"type": "datetime", "required": False},
     }
-    metric.ask("POST", "/resource_type", {"name": "box", "attributes": kind}, who="root")
+    metric.call_api("POST", "/resource_type", {"name": "box", "attributes": kind}, who="root")
     for name, size in (("a", 9), ("b", 10.5), ("c", None)):
         more = {} if size is None else {"size": size, "on": size > 10, "since": "2020-01-01"}
-        metric.ask("POST", "/resource/box", {"id": name, **more})
+        metric.call_api("POST", "/resource/box", {"id": name, **more})
 
     def search(query: Any) -> list[str]:
-        return names(metric.ask("POST", "/search/resource/box", query))
+        return names(metric.call_api("POST", "/search/resource/box", query))
 
     assert search({">": {"size": 9}}) == ["b"]
     assert search({"=": {"on": False}}) == ["a"]
@@ -111,24 +118,24 @@ def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) ->
 
 
 def test_re_added_attribute_gets_its_fill_value_not_the_old_one(metric: GnocchiSite) -> None:
-    make(metric)
+    create_volume_resource(metric)
     path, name = "/resource_type/volume", "/attributes/volume_type"
     kind = "application/json-patch+json"
     spec = {"type": "string", "options": {"fill": "new"}}
     removed = [{"op": "remove", "path": name}]
     added = [{"op": "add", "path": name, "value": spec}]
     for change in (removed, added):
-        assert metric.ask("PATCH", path, change, who="root", content_type=kind).status == 200
-    assert metric.ask("GET", "/resource/volume/one").body["volume_type"] == "new"
+        assert metric.call_api("PATCH", path, change, who="root", content_type=kind).status == 200
+    assert metric.call_api("GET", "/resource/volume/one").body["volume_type"] == "new"
 
 
 def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiSite) -> None:
     for name, end in (("a", None), ("b", "2099-01-01"), ("c", None), ("d", "2098-01-01")):
-        make(metric, name, ended_at=end)
+        create_volume_resource(metric, name, ended_at=end)
     listed, marker = [], ""
     for _ in range(4):
         path = f"/resource/volume?limit=1&sort=ended_at:desc-nullslast{marker}"
-        (resource,) = metric.ask("GET", path).body
+        (resource,) = metric.call_api("GET", path).body
         listed.append(resource["original_resource_id"])
         marker = f"&marker={resource['id']}"
     assert listed[:2] == ["b", "d"]
@@ -136,7 +143,7 @@ def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiSite) -> 
 
 
 def test_resource_rows_per_project_are_limited(metric: GnocchiSite) -> None:
-    make(metric)
+    create_volume_resource(metric)
 
     async def grow() -> None:
         async with metric.database.write() as db:
@@ -145,8 +152,8 @@ def test_resource_rows_per_project_are_limited(metric: GnocchiSite) -> None:
             await rows.insert_all(db, tables.resource, more)
 
     metric.run(grow())
-    refused = metric.ask("PATCH", "/resource/volume/one", {"display_name": "x"})
-    assert (refused.status, make(metric, who="bob")["type"]) == (413, "volume")
+    refused = metric.call_api("PATCH", "/resource/volume/one", {"display_name": "x"})
+    assert (refused.status, create_volume_resource(metric, who="bob")["type"]) == (413, "volume")
 
 
 def test_api_process_does_not_import_numpy() -> None:
@@ -159,20 +166,20 @@ def test_api_process_does_not_import_numpy() -> None:
 
 def test_booleans_cannot_be_compared_by_order(metric: GnocchiSite) -> None:
     flagged = {"name": "flagged", "attributes": {"up": {"type": "bool", "required": False}}}
-    assert metric.ask("POST", "/resource_type", flagged, who="root").status == 201
+    assert metric.call_api("POST", "/resource_type", flagged, who="root").status == 201
     for operator, expected in (("=", 200), ("!=", 200), ("<", 400), (">=", 400)):
         query = {operator: {"up": True}}
-        assert metric.ask("POST", "/search/resource/flagged", query).status == expected
+        assert metric.call_api("POST", "/search/resource/flagged", query).status == expected
 
 
 def test_marker_of_another_project_is_rejected(metric: GnocchiSite) -> None:
     """The position in the caller's list would reveal the marker's values."""
     policy = {"name": "hourly", "definition": [{"granularity": "1 hour", "points": 9}]}
-    metric.ask("POST", "/archive_policy", policy, who="root")
-    resource = make(metric, metrics={"secret": {"archive_policy_name": "hourly"}})
+    metric.call_api("POST", "/archive_policy", policy, who="root")
+    resource = create_volume_resource(metric, metrics={"secret": {"archive_policy_name": "hourly"}})
     for path, marker in (
         ("/resource/volume", resource["id"]),
         ("/metric", resource["metrics"]["secret"]),
     ):
-        assert metric.ask("GET", f"{path}?marker={marker}").status == 200
-        assert metric.ask("GET", f"{path}?marker={marker}", who="eve").status == 400
+        assert metric.call_api("GET", f"{path}?marker={marker}").status == 200
+        assert metric.call_api("GET", f"{path}?marker={marker}", who="eve").status == 400

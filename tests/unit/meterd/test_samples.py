@@ -47,7 +47,7 @@ def minute(number: int) -> str:
     return str(time_text(START_US + number * MINUTE_US))
 
 
-def ask(
+def get_metering(
     site: MeterSite, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
 ) -> Reply:
     """Send a GET request with conditions given as (field, operator, value)."""
@@ -61,8 +61,8 @@ def ask(
 
 
 def test_resources_link_to_their_meters(own: MeterSite) -> None:
-    (resource,) = ask(own, "resources", ("metadata.display_name", "eq", "bb")).body
-    assert resource == ask(own, "resources/b").body
+    (resource,) = get_metering(own, "resources", ("metadata.display_name", "eq", "bb")).body
+    assert resource == get_metering(own, "resources/b").body
     assert [link["rel"] for link in resource["links"]] == ["self", "volume.size"]
     path = resource["links"][1]["href"].partition("/metering")[2]
     samples = own.call("GET", path, prefix="/metering").body
@@ -70,13 +70,13 @@ def test_resources_link_to_their_meters(own: MeterSite) -> None:
         (20, "GiB"),
         (10, "GiB"),
     ]
-    assert len(ask(own, "resources", meter_links=0, limit=1).body[0]["links"]) == 1
-    assert ask(own, "resources", ("timestamp", "lt", minute(0))).body == []
+    assert len(get_metering(own, "resources", meter_links=0, limit=1).body[0]["links"]) == 1
+    assert get_metering(own, "resources", ("timestamp", "lt", minute(0))).body == []
 
 
 def test_meters_are_listed_by_resource_or_by_name(own: MeterSite) -> None:
-    assert sorted(meter["resource_id"] for meter in ask(own, "meters").body) == ["a", "b"]
-    (unique_meter,) = ask(own, "meters", unique=True).body
+    assert sorted(meter["resource_id"] for meter in get_metering(own, "meters").body) == ["a", "b"]
+    (unique_meter,) = get_metering(own, "meters", unique=True).body
     assert (unique_meter["name"], unique_meter["type"], unique_meter["resource_id"]) == (
         "volume.size",
         "gauge",
@@ -85,30 +85,30 @@ def test_meters_are_listed_by_resource_or_by_name(own: MeterSite) -> None:
 
 
 def test_samples_are_listed_newest_first_and_have_ids(own: MeterSite) -> None:
-    assert [sample["volume"] for sample in ask(own, "samples", limit=2).body] == [8, 4]
-    samples = ask(
+    assert [sample["volume"] for sample in get_metering(own, "samples", limit=2).body] == [8, 4]
+    samples = get_metering(
         own, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))
     ).body
     assert sorted(sample["volume"] for sample in samples) == [2, 20]
-    assert ask(own, f"samples/{samples[0]['id']}").body == samples[0]
-    assert ask(own, f"samples/{samples[0]['id']}", who="other").status == 404
-    assert ask(own, f"samples/{samples[0]['id'][:-1]}1").status == 404
+    assert get_metering(own, f"samples/{samples[0]['id']}").body == samples[0]
+    assert get_metering(own, f"samples/{samples[0]['id']}", who="other").status == 404
+    assert get_metering(own, f"samples/{samples[0]['id'][:-1]}1").status == 404
 
 
 def test_statistics_cover_all_samples(own: MeterSite) -> None:
     path, sizes = "meters/volume.size/statistics", (1, 2, 4, 8, 10, 20)
-    (totals,) = ask(own, path).body
+    (totals,) = get_metering(own, path).body
     assert [totals[name] for name in ("count", "sum", "min", "max", "avg")] == [6, 45, 1, 20, 7.5]
     assert (totals["duration"], totals["period_end"], totals["groupby"]) == (180, minute(3), None)
-    (totals,) = ask(own, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
+    (totals,) = get_metering(own, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
     assert totals["aggregate"] == {"stddev": pytest.approx(statistics.pstdev(sizes))}
-    periods = ask(own, path, period=120, groupby="resource_id").body
+    periods = get_metering(own, path, period=120, groupby="resource_id").body
     sums = sorted(
         (period["groupby"]["resource_id"], period["period_start"], period["sum"])
         for period in periods
     )
     assert sums == [("a", minute(0), 3), ("a", minute(2), 12), ("b", minute(0), 30)]
-    periods = ask(own, path, ("timestamp", "ge", minute(-1)), period=120).body
+    periods = get_metering(own, path, ("timestamp", "ge", minute(-1)), period=120).body
     assert [period["sum"] for period in periods] == [11, 26, 8]
 
 
@@ -120,13 +120,13 @@ def test_samples_of_other_projects_are_hidden(own: MeterSite, path: str) -> None
     """Administrators can see all projects."""
     foreign_resource = "resource_id", "eq", "c"
     counts = [
-        len(ask(own, path, foreign_resource, who=caller).body)
+        len(get_metering(own, path, foreign_resource, who=caller).body)
         for caller in ("demo", "other", "admin")
     ]
     assert counts == [0, 1, 1]
-    assert ask(own, path, who="demo:reader").body == ask(own, path).body
-    assert ask(own, path, ("project", "eq", PROJECTS["other"])).status == 401
-    assert ask(own, "resources/c").status == 404
+    assert get_metering(own, path, who="demo:reader").body == get_metering(own, path).body
+    assert get_metering(own, path, ("project", "eq", PROJECTS["other"])).status == 401
+    assert get_metering(own, "resources/c").status == 404
 
 
 @pytest.mark.parametrize(

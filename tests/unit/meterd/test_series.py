@@ -37,7 +37,7 @@ def send(site: MeterSite, labels: dict[str, str], *values: float, who: str = "de
     )
 
 
-def ask(site: MeterSite, path: str, who: str = "demo", **params: Any) -> Any:
+def get_prometheus(site: MeterSite, path: str, who: str = "demo", **params: Any) -> Any:
     """Return the `data` of a response, or its status and error message."""
     reply = site.call("GET", f"/api/v1/{path}?{urlencode(params)}", prefix="/prometheus", who=who)
     return reply.body["data"] if reply.status == 200 else (reply.status, reply.body["error"])
@@ -45,21 +45,21 @@ def ask(site: MeterSite, path: str, who: str = "demo", **params: Any) -> Any:
 
 def test_project_sees_only_its_own_series(site: MeterSite) -> None:
     assert send(site, UP, 1).status == 204
-    assert ask(site, "query", query="up")["result"][0]["metric"] == UP
+    assert get_prometheus(site, "query", query="up")["result"][0]["metric"] == UP
     for query in ("up", '{__name__=~".+"}', 'up or {job="web"}', "absent(up) == 0"):
-        assert ask(site, "query", who="other", query=query)["result"] == []
-    assert ask(site, "labels", who="other") == []
-    assert ask(site, "label/job/values", who="other") == []
-    assert ask(site, "series", who="other", **{"match[]": "up"}) == []
+        assert get_prometheus(site, "query", who="other", query=query)["result"] == []
+    assert get_prometheus(site, "labels", who="other") == []
+    assert get_prometheus(site, "label/job/values", who="other") == []
+    assert get_prometheus(site, "series", who="other", **{"match[]": "up"}) == []
     assert send(site, UP, 7, 8, who="admin").status == 204
     for query in ("up", "max_over_time(up[5m])"):
-        (result,) = ask(site, "query", who="admin", query=query)["result"]
+        (result,) = get_prometheus(site, "query", who="admin", query=query)["result"]
         assert result["value"][1] == "8"
 
 
 def test_readers_cannot_write_series(site: MeterSite) -> None:
     assert send(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
-    assert ask(site, "query", who="demo:reader", query="unsent")["result"] == []
+    assert get_prometheus(site, "query", who="demo:reader", query="unsent")["result"] == []
 
 
 def test_resent_samples_are_stored_once(site: MeterSite) -> None:
@@ -67,7 +67,10 @@ def test_resent_samples_are_stored_once(site: MeterSite) -> None:
     raw = encoded([({"__name__": "again"}, [(now_ms - 60_000, 1), (now_ms, 1)])])
     for _ in range(2):
         assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
-    assert ask(site, "query", query="count_over_time(again[1h])")["result"][0]["value"][1] == "2"
+    assert (
+        get_prometheus(site, "query", query="count_over_time(again[1h])")["result"][0]["value"][1]
+        == "2"
+    )
 
 
 @pytest.mark.parametrize(
@@ -104,7 +107,7 @@ def test_invalid_series_does_not_block_others_in_the_request(
     reply = site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
     site.env.advance(1)
-    assert ask(site, "query", query="beside")["result"][0]["value"][1] == "2"
+    assert get_prometheus(site, "query", query="beside")["result"][0]["value"][1] == "2"
 
 
 def test_project_at_its_series_limit_can_write_existing_series(
@@ -117,8 +120,8 @@ def test_project_at_its_series_limit_can_write_existing_series(
     sent = [({"__name__": name}, [(now_ms, 2)]) for name in ("one_more", "first")]
     reply = site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus")
     assert reply.status == 400
-    assert ask(site, "query", query="first")["result"][0]["value"][1] == "2"
-    assert ask(site, "query", query="one_more")["result"] == []
+    assert get_prometheus(site, "query", query="first")["result"][0]["value"][1] == "2"
+    assert get_prometheus(site, "query", query="one_more")["result"] == []
 
 
 def test_inactive_series_are_purged(tmp_path: Path) -> None:
@@ -133,9 +136,11 @@ def test_inactive_series_are_purged(tmp_path: Path) -> None:
     site.env.advance(60)
     assert site.run(series.forget(site.meterd)) == 1
     assert len(site.run(site.points.metric_ids())) == 1
-    assert ask(site, "series", **{"match[]": '{__name__=~".+"}'}) == [{"__name__": "stays"}]
+    assert get_prometheus(site, "series", **{"match[]": '{__name__=~".+"}'}) == [
+        {"__name__": "stays"}
+    ]
     assert send(site, {"__name__": "gone"}, 3).status == 204
-    assert ask(site, "query", query="gone")["result"][0]["value"][1] == "3"
+    assert get_prometheus(site, "query", query="gone")["result"][0]["value"][1] == "3"
     site.close()
 
 
@@ -176,7 +181,7 @@ def test_undecodable_body_is_rejected(site: MeterSite, body: bytes) -> None:
 def test_invalid_query_returns_400_with_a_message(
     site: MeterSite, path: str, given: dict[str, Any]
 ) -> None:
-    status, message = ask(site, path, **given)
+    status, message = get_prometheus(site, path, **given)
     assert status == 400
     assert message
 
@@ -206,10 +211,15 @@ def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: MeterSite) -> 
     now = site.meterd.now_us() / 1_000_000
     measures = [{"timestamp": now, "value": 4}]
     assert site.metric("POST", f"/v1/metric/{metric}/measures", measures, who="admin").status == 202
-    (result,) = ask(site, "query", query='ceilometer_disk_root_size{unit="GB"}')["result"]
+    (result,) = get_prometheus(site, "query", query='ceilometer_disk_root_size{unit="GB"}')[
+        "result"
+    ]
     assert result["value"][1] == "4"
     assert result["metric"]["resource"] == resource["id"]
-    assert ask(site, "query", who="other", query="ceilometer_disk_root_size")["result"] == []
+    assert (
+        get_prometheus(site, "query", who="other", query="ceilometer_disk_root_size")["result"]
+        == []
+    )
 
 
 def test_resources_with_the_same_name_have_distinct_series(site: MeterSite) -> None:
@@ -228,7 +238,7 @@ def test_resources_with_the_same_name_have_distinct_series(site: MeterSite) -> N
             site.metric("POST", f"/v1/metric/{metric}/measures", measures, who=caller).status == 202
         )
     query = "max_over_time(ceilometer_0_if_0_size[5m])"
-    results = ask(site, "query", who="admin", query=query)["result"]
+    results = get_prometheus(site, "query", who="admin", query=query)["result"]
     assert len(results) == 2
     assert all(series.LABEL.fullmatch(name) for result in results for name in result["metric"])
 
@@ -307,12 +317,12 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
 
 def test_alarm_can_evaluate_remote_write_series(site: MeterSite) -> None:
     rule = {"query": "up", "comparison_operator": "lt", "threshold": 1}
-    alarm = site.make_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
+    alarm = site.create_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
     for value, state in ((1, "ok"), (0, "alarm")):
         site.env.advance(61)
         send(site, UP, value)
-        site.look_at_alarms()
-        assert site.seen_alarm(alarm)["state"] == state
+        site.evaluate_alarms()
+        assert site.show_alarm(alarm)["state"] == state
 
 
 def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> None:
@@ -326,8 +336,8 @@ def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> Non
         site.call("POST", "/node/host1", raw=scrape, prefix="/prometheus", who="admin").status
         == 403
     )
-    assert len(ask(site, "query", who="admin", query="ringstack_busy")["result"]) == 1
-    assert ask(site, "query", query="ringstack_busy")["result"] == []
+    assert len(get_prometheus(site, "query", who="admin", query="ringstack_busy")["result"]) == 1
+    assert get_prometheus(site, "query", query="ringstack_busy")["result"] == []
 
 
 def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
@@ -360,11 +370,11 @@ def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
     match_count, turns = site.run(run_lookup())
     assert match_count == 1111
     assert turns > 5
-    assert ask(site, "query", query="many")["result"] == []
+    assert get_prometheus(site, "query", query="many")["result"] == []
 
 
 def test_slow_query_returns_a_timeout_error(site: MeterSite) -> None:
-    status, message = ask(site, "query", query="up", timeout="0.001")
+    status, message = get_prometheus(site, "query", query="up", timeout="0.001")
     assert (status, message) == (503, "query timed out in expression evaluation")
 
 
@@ -395,7 +405,7 @@ def test_metadata_only_request_is_accepted(site: MeterSite) -> None:
 
 
 def test_matchers_per_selector_are_limited(site: MeterSite) -> None:
-    status, message = ask(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
+    status, message = get_prometheus(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
     assert (status, "matchers" in message) == (400, True)
 
 
@@ -424,15 +434,15 @@ def test_series_and_labels_are_filtered_by_time_range(
     ]
     assert site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus").status == 204
     params: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
-    assert sorted(labels["age"] for labels in ask(site, "series", **params)) == found
-    assert ask(site, "label/age/values", **params) == found
-    assert [label for label in ask(site, "labels", **params) if label in ages] == found
+    assert sorted(labels["age"] for labels in get_prometheus(site, "series", **params)) == found
+    assert get_prometheus(site, "label/age/values", **params) == found
+    assert [label for label in get_prometheus(site, "labels", **params) if label in ages] == found
 
 
 def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: MeterSite) -> None:
     assert send(site, {"__name__": "always"}, 1).status == 204
     first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
     for times in ({"start": first, "end": last}, {"end": "9999999999999"}):
-        assert "always" in ask(site, "label/__name__/values", **times)
+        assert "always" in get_prometheus(site, "label/__name__/values", **times)
     for times in ({"start": last}, {"end": first}):
-        assert ask(site, "label/__name__/values", **times) == []
+        assert get_prometheus(site, "label/__name__/values", **times) == []

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from core.errors import Refused
-from meterd.collection.settings import FILE, SettingsFile, read, shown
+from meterd.collection.settings import FILE, SettingsFile, dump_settings, read
 
 
 def test_printed_settings_can_be_parsed_again() -> None:
     settings = read(
         "servers: {meters: [cpu]}\nother_policies: {cpu: low}\nwebhooks: {allow: [10.0.0.0/8]}"
     )
-    assert read(shown(settings)) == settings
+    assert read(dump_settings(settings)) == settings
     assert settings.servers.meters == ("cpu",)
     assert (settings.policy_of("cpu"), settings.policy_of("vcpus")) == ("low", "metering")
 

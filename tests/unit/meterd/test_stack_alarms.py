@@ -37,7 +37,7 @@ def template(**more: Any) -> dict[str, Any]:
     return template_of(**alarm_resources)
 
 
-def seen(site: MeterSite) -> dict[str, dict[str, Any]]:
+def alarms_by_type(site: MeterSite) -> dict[str, dict[str, Any]]:
     """Return all alarms, by type."""
     return {alarm["type"]: alarm for alarm in site.alarming("GET", "/v2/alarms").body}
 
@@ -47,20 +47,20 @@ def test_alarms_of_every_type_are_created_updated_and_deleted(
 ) -> None:
     """An update leaves an alarm's state unchanged."""
     assert site.make(template())["stack_status"] == "CREATE_COMPLETE"
-    created = seen(site)
+    created = alarms_by_type(site)
     assert len(created) == len(RULES)
     assert all(alarm["repeat_actions"] for alarm in created.values())
     path = f"/v2/alarms/{created['event']['alarm_id']}"
     site.alarming("PUT", f"{path}/state", "ok")
     assert site.change(template(severity="critical"))["stack_status"] == "UPDATE_COMPLETE"
-    after = seen(site)
+    after = alarms_by_type(site)
     assert {alarm["severity"] for alarm in after.values()} == {"critical"}
     assert after["event"]["state"] == "ok"
     assert {alarm["alarm_id"] for alarm in after.values()} == {
         alarm["alarm_id"] for alarm in created.values()
     }
     assert site.delete() == "DELETE_COMPLETE"
-    assert seen(site) == {}
+    assert alarms_by_type(site) == {}
 
 
 def test_suspending_a_stack_disables_its_alarms(site: MeterSite, metrics: WatchedMetrics) -> None:
@@ -68,7 +68,7 @@ def test_suspending_a_stack_disables_its_alarms(site: MeterSite, metrics: Watche
     for action, enabled in (("suspend", False), ("resume", True)):
         site.stack("POST", f"{site.path()}/actions", {action: None})
         assert site.made()["stack_status"] == f"{action.upper()}_COMPLETE"
-        assert {alarm["enabled"] for alarm in seen(site).values()} == {enabled}
+        assert {alarm["enabled"] for alarm in alarms_by_type(site).values()} == {enabled}
 
 
 def test_invalid_alarm_fails_its_stack_with_the_reason(site: MeterSite) -> None:
@@ -93,6 +93,6 @@ def test_documented_autoscaling_group_grows_under_load(site: MeterSite) -> None:
             for host in site.fakes:
                 site.measure(host, after_s=0)
         site.env.advance(-61)
-        site.look_at_alarms()
+        site.evaluate_alarms()
         assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
         assert sum(len(host.machines) for host in site.fakes.values()) == others + size

@@ -25,14 +25,14 @@ from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import MeterLink, MeterSite
-from tests.unit.meterd.test_series import ask
+from tests.unit.meterd.test_series import get_prometheus
 
 DEMO = PROJECTS["demo"]
 ACCOUNT = f"AUTH_{DEMO}"
 OUT, BUCKET_OUT = "storage.objects.outgoing.bytes", "storage.containers.objects.outgoing.bytes"
 
 
-class Door:
+class FakeProxy:
     """A proxy's traffic counter and its link to the API, which can lose replies."""
 
     def __init__(self, site: MeterSite) -> None:
@@ -100,7 +100,7 @@ def test_buckets_are_measured_until_they_are_deleted(own: MeterSite) -> None:
 
 
 def test_proxies_are_summed_and_resent_reports_count_once(own: MeterSite) -> None:
-    first, other = Door(own), Door(own)
+    first, other = FakeProxy(own), FakeProxy(own)
     for proxy, loses in ((first, True), (other, False), (first, True), (first, False)):
         proxy.answer("a", Response(200, body=b"123"))
         proxy.answer("b", Response(200, body=b"1"))
@@ -121,7 +121,7 @@ def test_partial_download_counts_the_bytes_sent(own: MeterSite) -> None:
         finally:
             closed.append(True)
 
-    proxy = Door(own)
+    proxy = FakeProxy(own)
     body = proxy.answer("a", Response(200, body=pieces(), length=1000)).body
     assert not isinstance(body, bytes)
     for _ in range(2):
@@ -133,7 +133,7 @@ def test_partial_download_counts_the_bytes_sent(own: MeterSite) -> None:
 
 def test_nonexistent_bucket_names_create_no_resources(own: MeterSite) -> None:
     """However many such names there are, their traffic counts for the project."""
-    proxy = Door(own)
+    proxy = FakeProxy(own)
     proxy.answer("a", Response(403, body=b"no"))
     proxy.answer("a", Response(200, body=b"1"), "AUTH_nobody")
     for number in range(BUCKETS_MAX + 10):
@@ -148,7 +148,7 @@ def test_hostile_names_cannot_make_the_report_unsendable(own: MeterSite) -> None
 
     An account name without the prefix is not treated as a project.
     """
-    proxy = Door(own)
+    proxy = FakeProxy(own)
     proxy.answer("a", Response(200, body=b"123"))
     proxy.answer("a", Response(200, body=b"1"), DEMO)
     for number in range(2 * BUCKETS_MAX):
@@ -167,13 +167,13 @@ def test_only_the_most_recently_deleted_buckets_are_kept(own: MeterSite) -> None
         own.env.advance(600)
     own.run(levels.look())
     register = ResourceRegistry(own.meterd, SettingsFile(None))
-    assert [own.run(register.forget_beyond(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
+    assert [own.run(register.purge_excess(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
     assert sorted(resources(own)) == ["", "b"]
 
 
 def test_operators_choose_which_traffic_meters_are_stored(own: MeterSite) -> None:
     own.choose(f"traffic: {{meters: [{OUT}]}}")
-    proxy = Door(own)
+    proxy = FakeProxy(own)
     proxy.answer("a", Response(200, body=b"1"))
     proxy.tell()
     assert [resource["metrics"].keys() for resource in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
@@ -181,7 +181,7 @@ def test_operators_choose_which_traffic_meters_are_stored(own: MeterSite) -> Non
 
 def drawn(site: MeterSite, query: str) -> dict[str, float]:
     """Return the current value of each meter, as the console would plot it."""
-    results = ask(site, "query", query=query)["result"]
+    results = get_prometheus(site, "query", query=query)["result"]
     return {result["metric"]["counter"]: float(result["value"][1]) for result in results}
 
 
@@ -196,10 +196,10 @@ def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) ->
     """Disk metrics count only from the time of attachment."""
     server, prefix = own.boot()["id"], f"/volume/v3/{DEMO}"
     name = own.call("POST", "/volumes", {"volume": {"size": 2}}, prefix=prefix).body["volume"]["id"]
-    own.settle()
+    own.run_until_idle()
     attach_body = {"volumeAttachment": {"volumeId": name}}
     assert own.call("POST", f"/servers/{server}/os-volume_attachments", attach_body).status == 200
-    own.settle()
+    own.run_until_idle()
     for _ in range(2):
         own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
     own.run(Pollsters(own.meterd).look())
@@ -216,12 +216,15 @@ def test_size_sample_is_valid_until_the_next_poll(own: MeterSite, minutes: int) 
     own.choose(f"levels: {{interval: {minutes} minutes}}")
     own.run(Pollsters(own.meterd).look())
     size = "ceilometer_storage_objects_size"
-    (result,) = ask(own, "query", query=f"timestamp({size})")["result"]
+    (result,) = get_prometheus(own, "query", query=f"timestamp({size})")["result"]
     next_s = float(result["value"][1]) + 60 * minutes
     for query in (size, '{counter="storage.objects.size"}'):
-        assert len(ask(own, "query", query=query, time=next_s + 30)["result"]) == 1
-    assert ask(own, "query", query=size, time=next_s + 300)["result"] == []
-    assert ask(own, "query", query=size, time=next_s + 30, lookback_delta="5m")["result"] == []
+        assert len(get_prometheus(own, "query", query=query, time=next_s + 30)["result"]) == 1
+    assert get_prometheus(own, "query", query=size, time=next_s + 300)["result"] == []
+    assert (
+        get_prometheus(own, "query", query=size, time=next_s + 30, lookback_delta="5m")["result"]
+        == []
+    )
 
 
 @pytest.mark.parametrize("periods", [1, 3])
@@ -230,7 +233,7 @@ def test_traffic_alarm_is_ok_when_there_is_no_traffic(
     own: MeterSite, kind: str, periods: int
 ) -> None:
     """The state becomes insufficient data only if the meter is disabled."""
-    proxy = Door(own)
+    proxy = FakeProxy(own)
     for _ in range(periods + 2):
         proxy.answer("a", Response(200, body=bytes(100)))
         proxy.tell()
@@ -238,15 +241,15 @@ def test_traffic_alarm_is_ok_when_there_is_no_traffic(
     rule = threshold(aggregation_method="sum", evaluation_periods=periods, metric=BUCKET_OUT)
     rule["resource_type"] = "swift_account"
     rule |= {"query": f'{{"=": {{"id": "{name}"}}}}'} if "_by_" in kind else {"resource_id": name}
-    alarm = own.make_alarm({"name": "out", "type": kind, f"{kind}_rule": rule})
+    alarm = own.create_alarm({"name": "out", "type": kind, f"{kind}_rule": rule})
     proxy.answer("a", Response(200, body=bytes(100)))
     proxy.tell()
     states = []
     for _ in range(periods + 4):
         own.run(Evaluator(own.meterd).look())
-        states.append(own.seen_alarm(alarm)["state"])
+        states.append(own.show_alarm(alarm)["state"])
         own.env.advance(61)
     assert (set(states), states[-1]) == ({"alarm", "ok"}, "ok")
     own.choose("traffic: {meters: []}")
-    own.look_at_alarms()
-    assert own.seen_alarm(alarm)["state"] == "insufficient data"
+    own.evaluate_alarms()
+    assert own.show_alarm(alarm)["state"] == "insufficient data"

@@ -90,12 +90,12 @@ def test_resize_switches_flavor_without_gap_or_overlap(site: MeterSite) -> None:
     server = site.boot(name="grown")["id"]
     leap(site)
     site.call("POST", f"/servers/{server}/action", {"resize": {"flavorRef": "2"}})
-    site.settle()
+    site.run_until_idle()
     site.call("POST", f"/servers/{server}/action", {"confirmResize": None})
-    site.settle()
+    site.run_until_idle()
     leap(site)
     site.call("DELETE", f"/servers/{server}")
-    site.settle()
+    site.run_until_idle()
     leap(site)
     small, large = (record for record in usage(site, begun_us) if record["name"] == "grown")
     assert (small["product"], large["product"]) == ("f1", "f2")
@@ -108,14 +108,14 @@ def test_extended_volume_has_one_record_per_size(site: MeterSite) -> None:
     begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     body = {"volume": {"size": 1, "name": "data"}}
     name = site.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
-    site.settle()
+    site.run_until_idle()
     leap(site)
     path = f"/volumes/{name}/action"
     site.call("POST", path, {"os-extend": {"new_size": 3}}, prefix=prefix)
-    site.settle()
+    site.run_until_idle()
     leap(site)
     site.call("DELETE", f"/volumes/{name}", prefix=prefix)
-    site.settle()
+    site.run_until_idle()
     leap(site)
     records = [record for record in usage(site, begun_us) if record["id"] == name]
     assert [(record["quantity"], float(record["seconds"]) // LEAP_S) for record in records] == [
@@ -128,7 +128,7 @@ def test_usage_ends_for_resources_deleted_with_their_group(site: MeterSite) -> N
     def call_and_advance(method: str, path: str, body: object = None) -> Any:
         reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
         assert reply.status in {200, 202}, reply
-        site.settle()
+        site.run_until_idle()
         leap(site)
         return reply.body
 
@@ -157,7 +157,7 @@ def test_image_usage_starts_at_upload(site: MeterSite) -> None:
     content: dict[str, Any] = {"raw": bytes(512), "content_type": "application/octet-stream"}
     put = site.call("PUT", f"/images/{image_id}/file", prefix="/image/v2", **content)
     assert put.status == 204, put
-    site.settle()
+    site.run_until_idle()
     leap(site)
     (image_record,) = (record for record in usage(site, begun_us) if record["id"] == image_id)
     assert float(image_record["seconds"]) == pytest.approx(LEAP_S, abs=10)
@@ -168,12 +168,12 @@ def test_clock_set_back_does_not_count_time_twice(site: MeterSite) -> None:
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
         "id"
     ]
-    site.settle()
+    site.run_until_idle()
     for ahead, size in ((50, 2), (-50, 3)):
         leap(site, ahead)
         body = {"os-extend": {"new_size": size}}
         assert site.call("POST", f"/volumes/{name}/action", body, prefix=prefix).status == 202
-        site.settle()
+        site.run_until_idle()
     leap(site, 100)
     records = [record for record in usage(site, begun_us) if record["id"] == name]
     assert sum(float(record["seconds"]) for record in records) == pytest.approx(
@@ -186,10 +186,10 @@ def test_remanaged_snapshot_is_accounted_for(site: MeterSite) -> None:
     volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
         "volume"
     ]["id"]
-    site.settle()
+    site.run_until_idle()
     body = {"snapshot": {"volume_id": volume}}
     name = site.call("POST", "/snapshots", body, prefix=demo_prefix).body["snapshot"]["id"]
-    site.settle()
+    site.run_until_idle()
     path = f"/snapshots/{name}/action"
     assert site.call("POST", path, {"os-unmanage": {}}, prefix=all_, who="admin").status == 202
     site.run(site.record.check())
@@ -239,7 +239,7 @@ def test_accounting_failure_does_not_block_server_creation(
     assert server["status"] == "ACTIVE"
     assert site.run(site.record.check()) == wrong
     site.call("DELETE", f"/servers/{server['id']}")
-    site.settle()
+    site.run_until_idle()
 
 
 def test_check_finds_unrecorded_usage(site: MeterSite) -> None:

@@ -207,7 +207,7 @@ class Tenant:
             self._site.admin("DELETE", f"/agents/{agent}/l3-routers/{router}")
 
 
-def act_and_look(site: NetworkHarness, seed: int, count: int) -> None:
+def check_random_changes(site: NetworkHarness, seed: int, count: int) -> None:
     """Assert that each request that changes a host's desired state notifies that host."""
     for host in HOSTS:
         site.host(host)
@@ -229,13 +229,13 @@ def act_and_look(site: NetworkHarness, seed: int, count: int) -> None:
 
 def test_no_host_misses_a_change(site: NetworkHarness) -> None:
     """Random tenant requests notify every host whose desired state they change."""
-    act_and_look(site, 1, 60)
+    check_random_changes(site, 1, 60)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 10))
 def test_no_host_misses_a_change_in_long_runs(site: NetworkHarness, seed: int) -> None:
-    act_and_look(site, seed, 400)
+    check_random_changes(site, seed, 400)
 
 
 def test_port_turned_router_interface_leaves_groups_on_all_hosts(site: NetworkHarness) -> None:

@@ -131,14 +131,14 @@ def test_resources_of_retained_guest_are_not_reallocated(
     fresh = site.make("network", name="fresh")["id"]
     assert site.show("network", fresh)["provider:segmentation_id"] != number
     assert site.state("node2").networks[0].peers == ("192.0.2.5",)
-    do(site, lambda api, db, _: api.remove_kept(db, "node1", port))
+    do(site, lambda api, db, _: api.remove_retained(db, "node1", port))
     assert not agent.has(port)
     agent.look()
     port_body = {"network_id": old_network["id"], "fixed_ips": [{"ip_address": address}]}
     assert site.call("POST", "/ports", {"port": port_body}).status == 201
 
 
-def told(site: NetworkHarness, host: str) -> set[str]:
+def sent_ids(site: NetworkHarness, host: str) -> set[str]:
     return {row["thing_id"] for row in copied(site)[tables.told.name] if row["host"] == host}
 
 
@@ -160,10 +160,10 @@ def test_removal_order_repeats_until_host_has_applied_it(
     site.call("DELETE", f"/ports/{port}", who="admin")
     site.update("port", moved, who="admin", **{"binding:host_id": "node2"})
     assert sorted(ids(site.state("node1").gone)) == sorted([port, moved])
-    assert told(site, "node1") == {port, moved, stays}
+    assert sent_ids(site, "node1") == {port, moved, stays}
     assert agent.has(port, moved, stays) == {stays}
     assert other.has(port, moved, stays) == {moved}
-    assert told(site, "node1") == {stays}
+    assert sent_ids(site, "node1") == {stays}
     assert ids(site.state("node1").gone) == []
 
 

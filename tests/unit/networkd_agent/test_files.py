@@ -13,7 +13,7 @@ from networkd.agent.dnsmasq import (
     Dnsmasqs,
     configuration,
     in_the_way,
-    of_nobody,
+    orphaned_leases,
     parse_leases,
     process_of,
     replace,
@@ -94,7 +94,7 @@ def test_host_and_name_files_are_built_from_ports() -> None:
     assert (port.mac, "10.0.0.5") in service.leases
 
 
-def named(number: int, hostname: str, project: str, named_us: int) -> Port:
+def named_port(number: int, hostname: str, project: str, named_us: int) -> Port:
     return Port(
         uuid(5, number),
         NET,
@@ -119,13 +119,17 @@ def test_dns_name_belongs_to_the_project_that_claimed_it_first() -> None:
         home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
         return dhcp.host_names(msgspec.structs.replace(home, project_id=owner or "campus"))
 
-    old, twin, late = named(11, "db", "a", 5), named(12, "db", "a", 9), named(10, "DB", "b", 6)
+    old, twin, late = (
+        named_port(11, "db", "a", 5),
+        named_port(12, "db", "a", 9),
+        named_port(10, "DB", "b", 6),
+    )
     assert names(late, old, twin) == {old.id: "db", twin.id: "db"}
     assert names(late, old, owner="b") == {late.id: "DB"}
-    forged = [named(20, "host-10-0-0-2", "b", 1), named(21, "wpad", "b", 1)]
+    forged = [named_port(20, "host-10-0-0-2", "b", 1), named_port(21, "wpad", "b", 1)]
     assert names(*forged) == {}
     assert names(*forged, owner="b") == {forged[1].id: "wpad"}
-    unknown = named(30, "x", "", 0), named(29, "x", "", 0)
+    unknown = named_port(30, "x", "", 0), named_port(29, "x", "", 0)
     assert names(*unknown) == {unknown[0].id: "x"}
     service, _ = dhcp.service(network(Subnet(SUB, "10.0.0.0/24", 4), late, old), "space")
     assert "10.0.0.10\thost-10-0-0-10.openstacklocal host-10-0-0-10\n" in service.files["names"]
@@ -157,10 +161,10 @@ def test_dotted_name_cannot_shadow_another_name() -> None:
         home = network(Subnet(SUB, "10.0.0.0/24", 4), *ports)
         return dhcp.host_names(msgspec.structs.replace(home, project_id=owner))
 
-    old, late = named(11, "db", "a", 5), named(12, "db.x", "b", 6)
+    old, late = named_port(11, "db", "a", 5), named_port(12, "db.x", "b", 6)
     assert names(old, late) == {old.id: "db"}
-    assert names(named(13, "wpad.x", "b", 1), named(14, "bank.example.", "b", 1)) == {}
-    owner_port = named(14, "bank.example.", "b", 1)
+    assert names(named_port(13, "wpad.x", "b", 1), named_port(14, "bank.example.", "b", 1)) == {}
+    owner_port = named_port(14, "bank.example.", "b", 1)
     assert names(owner_port, owner="b") == {owner_port.id: "bank.example."}
 
 
@@ -273,7 +277,7 @@ def test_orphaned_leases_are_detected() -> None:
         "duid 00:01:00:01\n1700000000 1 2001:db8::5 web 00:01\n1700000000 2 2001:db8::6 db 00:02\n"
     )
     current_leases = {("fa:16:3e:00:00:02", "10.0.0.6"), ("fa:16:3e:00:00:02", "2001:db8::6")}
-    assert of_nobody(text, current_leases) == {"10.0.0.5", "2001:db8::5"}
+    assert orphaned_leases(text, current_leases) == {"10.0.0.5", "2001:db8::5"}
 
 
 def test_files_are_replaced_atomically_and_only_if_changed(tmp_path: Path) -> None:

@@ -350,7 +350,7 @@ def test_neighbour_table_limits_are_raised(tmp_path: Path) -> None:
     directory.mkdir(parents=True)
     (directory / "gc_thresh3").write_text("1024")
     (directory / "gc_thresh2").write_text("1000000")
-    assert prerequisites.make_room(tmp_path) == ""
+    assert prerequisites.raise_neighbour_limits(tmp_path) == ""
     assert (directory / "gc_thresh3").read_text() == "65536"
     assert (directory / "gc_thresh2").read_text() == "1000000"
 

@@ -16,7 +16,7 @@ from noded import certificate_authority, join_token, primary, wire
 NOW_US = 1_000_000_000
 
 
-def make_keeper(data: Path, listen: str = "127.0.0.1:7100") -> Installation:
+def create_primary(data: Path, listen: str = "127.0.0.1:7100") -> Installation:
     installation = Installation(data)
     install(
         installation,
@@ -37,7 +37,7 @@ def application(
     return wire.JoinRequest(
         join_token.decode_token(text)[1],
         Member(name, f"tls:{listen}", 2, 1),
-        certificate_authority.make_key(installation.identity),
+        certificate_authority.ensure_node_key(installation.identity),
         ("/disks/0", "/disks/1"),
         None,
         False,
@@ -50,7 +50,7 @@ def add_node(
 ) -> Installation:
     """Join a new node using a token from the primary node."""
     installation = Installation(data)
-    text = primary.make_token(alpha, NOW_US)
+    text = primary.create_token(alpha, NOW_US)
     welcome = primary.admit(alpha, application(installation, name, text, listen), NOW_US)
     config = msgspec.structs.replace(alpha.config(), node=name, cluster_listen=listen, zone=2)
     pem = primary.authority_pem(alpha.identity)

@@ -19,18 +19,18 @@ from core.rpc.node_key import node_key
 from noded import certificate_authority, device_cluster_record, primary, wire
 from noded.conductor import RingFiles
 from noded.gossip import take_roster
-from noded.main import forget_old_devices, welcome
+from noded.main import release_removed_devices, welcome
 from noded.primary import TOKEN_S
 from objectd.device import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore
-from tests.unit.noded.cluster import NOW_US, add_node, application, make_keeper
+from tests.unit.noded.cluster import NOW_US, add_node, application, create_primary
 
 
 @pytest.fixture
 def alpha(tmp_path: Path) -> Installation:
-    return make_keeper(tmp_path / "alpha")
+    return create_primary(tmp_path / "alpha")
 
 
 def test_joining_node_has_its_devices_staged(alpha: Installation, tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path
 
 def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_path: Path) -> None:
     request = application(
-        Installation(tmp_path / "beta"), "beta", primary.make_token(alpha, NOW_US)
+        Installation(tmp_path / "beta"), "beta", primary.create_token(alpha, NOW_US)
     )
     with pytest.raises(Refused, match="uses data format 1"):
         primary.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
@@ -100,7 +100,7 @@ def test_key_files_are_private_to_their_owner(alpha: Installation, tmp_path: Pat
 
 def test_join_token_is_single_use_and_expires(alpha: Installation, tmp_path: Path) -> None:
     """The stored form of a token cannot be used to join."""
-    text = primary.make_token(alpha, NOW_US)
+    text = primary.create_token(alpha, NOW_US)
     late = application(Installation(tmp_path / "late"), "late", text)
     with pytest.raises(Refused, match="too old"):
         primary.admit(alpha, late, NOW_US + TOKEN_S * 1_000_000)
@@ -108,14 +108,14 @@ def test_join_token_is_single_use_and_expires(alpha: Installation, tmp_path: Pat
     again = application(Installation(tmp_path / "c"), "gamma", text, "h:1")
     with pytest.raises(Refused, match="used"):
         primary.admit(alpha, again, NOW_US)
-    unused = primary.make_token(alpha, NOW_US)
+    unused = primary.create_token(alpha, NOW_US)
     files = b"".join(path.read_bytes() for path in alpha.identity.iterdir())
     assert application(Installation(tmp_path / "d"), "d", unused).secret not in files
 
 
 def test_rejected_node_can_retry_with_the_same_token(alpha: Installation, tmp_path: Path) -> None:
     """A name conflict does not consume the token."""
-    text = primary.make_token(alpha, NOW_US)
+    text = primary.create_token(alpha, NOW_US)
     with pytest.raises(Conflict, match="a node alpha already"):
         primary.admit(alpha, application(Installation(tmp_path / "b"), "alpha", text), NOW_US)
     primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
@@ -125,7 +125,7 @@ def test_only_the_primary_node_changes_membership(alpha: Installation, tmp_path:
     """Another node's error names the primary node."""
     beta = add_node(alpha, tmp_path / "beta", "beta")
     for work in (
-        lambda: primary.make_token(beta, NOW_US),
+        lambda: primary.create_token(beta, NOW_US),
         lambda: primary.remove(beta, "alpha", lost=True),
     ):
         with pytest.raises(Refused, match="ask node alpha at tls:127"):
@@ -321,7 +321,7 @@ def test_markers_of_devices_that_left_the_ring_are_deleted(alpha: Installation) 
         (alpha.known / f"device-{number}.opened").write_text("7 1 900")
     epoch = RingStore(alpha.ring).current()
     assert epoch is not None
-    forget_old_devices(alpha, epoch)
+    release_removed_devices(alpha, epoch)
     assert sorted(path.name for path in alpha.known.iterdir()) == ["device-0", "device-0.opened"]
 
 
@@ -348,7 +348,7 @@ def test_membership_list_not_signed_by_the_primary_is_rejected(
     evil = signed.roster.with_member(Member("evil", "tls:h:1", 1, 1))
     with pytest.raises(Corrupt, match="not signed"):
         certificate_authority.verify(pem, encode_signed(signed._replace(roster=evil)))
-    other = make_keeper(tmp_path / "other")
+    other = create_primary(tmp_path / "other")
     with pytest.raises(Corrupt, match="not signed"):
         certificate_authority.verify(pem, (other.identity / ROSTER).read_bytes())
 
@@ -381,8 +381,8 @@ def test_restored_data_directory_recovers_ring_and_members_from_devices(
     apply(store)
     newest = store.current()
     assert newest is not None
-    device_cluster_record.give(alpha, (alpha.identity / ROSTER).read_bytes())
-    device_cluster_record.give(alpha, old)
+    device_cluster_record.copy_membership_to_devices(alpha, (alpha.identity / ROSTER).read_bytes())
+    device_cluster_record.copy_membership_to_devices(alpha, old)
     (alpha.data / newest.devices[0].path / "ring").write_bytes(encode_epoch(newest))
     (alpha.data / newest.devices[1].path / "ring").write_bytes(b"damaged")
     expected_draft = store.draft()

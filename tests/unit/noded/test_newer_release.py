@@ -26,7 +26,7 @@ from ring.goal import Goal, Throttle, decode_goal, decode_throttle, encode_goal,
 from ring.store import RingStore
 from tests.model import rings
 from tests.tidy.source import modules
-from tests.unit.noded.cluster import make_keeper
+from tests.unit.noded.cluster import create_primary
 
 DRAFT = rings.draft(rings.devices(1, 3, 1), widths=(3,))
 EPOCH = build(DRAFT, None).epoch
@@ -85,7 +85,7 @@ def test_newer_ring_is_usable_and_forwarded_unchanged(tmp_path: Path) -> None:
 
 def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
     """The signature covers unknown fields too, so fields added by others are rejected."""
-    alpha = make_keeper(tmp_path / "alpha")
+    alpha = create_primary(tmp_path / "alpha")
     pem = primary.authority_pem(alpha.identity)
     document = json.loads((alpha.identity / ROSTER).read_bytes())
     newer = document | {"roster": with_more(document["roster"])}

@@ -31,12 +31,12 @@ def test_invalid_token_text_is_rejected(text: str) -> None:
 def test_expired_tokens_are_purged_and_used_tokens_rejected(tmp_path: Path) -> None:
     """The token file must not grow without bound."""
     for number in range(3):
-        join_token.keep(tmp_path, bytes([number]), until_us=number, now_us=0)
-    join_token.keep(tmp_path, b"new", until_us=100, now_us=50)
+        join_token.store(tmp_path, bytes([number]), until_us=number, now_us=0)
+    join_token.store(tmp_path, b"new", until_us=100, now_us=50)
     assert (tmp_path / join_token.FILE).read_text().count("until_us") == 1
     for number in range(join_token.TOKENS_MAX - 1):
         if number < 3:
-            join_token.keep(tmp_path, bytes([number]), until_us=100, now_us=50)
+            join_token.store(tmp_path, bytes([number]), until_us=100, now_us=50)
     join_token.check(tmp_path, b"new", 99)
     join_token.use(tmp_path, b"new")
     with pytest.raises(Refused):
@@ -48,5 +48,5 @@ def test_damaged_token_file_admits_no_node(tmp_path: Path) -> None:
     (tmp_path / join_token.FILE).write_bytes(b"{")
     with pytest.raises(Refused):
         join_token.check(tmp_path, b"x", 1)
-    join_token.keep(tmp_path, b"x", until_us=10, now_us=0)
+    join_token.store(tmp_path, b"x", until_us=10, now_us=0)
     join_token.check(tmp_path, b"x", 1)

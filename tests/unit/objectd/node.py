@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from core.checksum import block_sums
 from core.rpc.frame import Frame
 from core.rpc.link import Link
@@ -45,7 +45,7 @@ def epoch_since_zero() -> Epoch:
 
 
 def ballot(clock: int, stage: int = 0) -> bytes:
-    return make_ballot(stage, clock, 1)
+    return pack_ballot(stage, clock, 1)
 
 
 def body_parts(version: int, *, meta_bytes: int = 20, inline_bytes: int = 10) -> tuple[bytes, ...]:

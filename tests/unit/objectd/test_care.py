@@ -252,7 +252,7 @@ def test_device_error_does_not_block_maintenance_of_others() -> None:
             devices.append(Device(world.env(), disk, MemoryIndex(), IDENTITY))
         good = devices[1]
         good.write_drop([b"%016d" % number for number in range(10)], lambda _: None)
-        task = asyncio.create_task(compact.run_for_ever(devices))
+        task = asyncio.create_task(compact.run_forever(devices))
         await asyncio.sleep(1)
         good.log.roll()
         good.write_ceiling(1, lambda _: None)

@@ -15,7 +15,7 @@ from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.maintenance import compact
 from objectd.maintenance.compact import Candidate, choose
-from objectd.rpc.ring import forget_partition
+from objectd.rpc.ring import purge_partition
 from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
@@ -170,7 +170,7 @@ def test_partition_purged_during_compaction_stays_purged() -> None:
 
             async def forget(device: Device, delay_s: float) -> None:
                 await asyncio.sleep(delay_s)
-                await forget_partition(device, device.partition_of(RANGE))
+                await purge_partition(device, device.partition_of(RANGE))
 
             copying = compact.compact_segment(device, 1)
             await asyncio.gather(copying, forget(device, delay_ms / 1000), return_exceptions=True)

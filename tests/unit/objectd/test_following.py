@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
 from objectd.index.memory import MemoryIndex
@@ -22,15 +22,15 @@ from objectd.rpc.ring import ANSWER_S, joined
 from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
-from sim.cluster import PART_POWER, SEED, make_draft
+from sim.cluster import PART_POWER, SEED, build_draft
 from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from tests.support.virtual_time import World, run
 
 STAYING, JOINING = 2, 4
 
-OLD = build(make_draft(4), None).epoch
-WANTED = make_draft(5).without_device(3)
+OLD = build(build_draft(4), None).epoch
+WANTED = build_draft(5).without_device(3)
 JOINT = build(WANTED, OLD).joint
 assert JOINT is not None
 
@@ -70,7 +70,7 @@ class Machine:
         """Store a chosen record that stands for data from an earlier time."""
         digest = wire.digest_of(b"")
         head = wire.Accept(
-            range_id, b"n", make_ballot(0, 9, 1), wire.GONE, 0, 0, digest, 0, 0, chosen=True
+            range_id, b"n", pack_ballot(0, 9, 1), wire.GONE, 0, 0, digest, 0, 0, chosen=True
         )
         done = asyncio.get_running_loop().create_future()
         device.write_register(head, b"", done.set_result)

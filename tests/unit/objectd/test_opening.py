@@ -17,7 +17,7 @@ from core.real import RealDisk, RealEnv
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity
 from objectd.log import record as records
-from objectd.main import Opening, check_identity, check_place, lock_device, open_device
+from objectd.main import Opening, check_device_path, check_identity, lock_device, open_device
 from objectd.maintenance.compact import upkeep
 from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
@@ -187,9 +187,9 @@ def test_new_device_rejects_an_unsuitable_directory(tmp_path: Path) -> None:
     outside = system_dir, tmp_path / "none", data / ".." / "etc", link / ".." / "etc", locks
     for refused in (*outside, data, cloud.keys, cloud.ring, cloud.devices / "d0" / "log"):
         with pytest.raises(Corrupt, match="no empty directory"):
-            check_place(cloud, refused)
+            check_device_path(cloud, refused)
     for fine in (disk, link, cloud.devices / "d7"):
-        check_place(cloud, fine)
+        check_device_path(cloud, fine)
 
 
 def test_replaced_device_does_not_write_to_its_successors_directory(
@@ -206,7 +206,7 @@ def test_replaced_device_does_not_write_to_its_successors_directory(
         for write in (lambda: device.follow(epoch), device.begin_doubt):
             with pytest.raises(OSError, match="replaced"):
                 write()
-        device.log.check_place()
+        device.log.check_directory()
         await upkeep(device)
         assert list(path.iterdir()) == []
 

@@ -72,7 +72,7 @@ def places(node: Node) -> list[tuple[int, int, int, int]]:
     ]
 
 
-async def whole(node: Node) -> tuple[set[bytes], set[bytes]]:
+async def readable_items(node: Node) -> tuple[set[bytes], set[bytes]]:
     """Return the readable blobs and registers, asserting that their bytes are correct."""
     blobs, names = set(), set()
     for blob in BLOBS:
@@ -128,7 +128,7 @@ def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
                 continue
             platter[at] ^= 0x10
             damage_count = await Scrub(node.device).round()
-            blobs, names = await whole(node)
+            blobs, names = await readable_items(node)
             check_tallies(node.device)
             damages = node.device.damage.told(99)
             lost = (len(BLOBS) - len(blobs), len(NAMES) - len(names))
@@ -204,7 +204,7 @@ def test_broken_segment_is_salvaged_and_replaced() -> None:
         assert await compact.compact_once(node.device) == 1
         assert 1 not in node.device.log.segments
         await node.restart(power_loss=True)
-        assert await whole(node) == (set(BLOBS), set(NAMES))
+        assert await readable_items(node) == (set(BLOBS), set(NAMES))
         assert node.device.stats(b"f" * 16).stage == 3
         assert await Scrub(node.device).round() == 0
 
@@ -273,7 +273,7 @@ def test_corrupt_index_is_rebuilt(met_by: str) -> None:
             assert (await node.read(NAMES[3])).status == wire.OK
             await node.restart()
             assert node.device.recovered_records > 0
-            assert await whole(node) == (set(BLOBS), set(NAMES))
+            assert await readable_items(node) == (set(BLOBS), set(NAMES))
             check_tallies(node.device)
 
     on_node(work)
@@ -296,7 +296,7 @@ def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
                 assert await Scrub(node.device).round() == 1
             assert not node.device.status().writable
             await node.restart()
-            assert await whole(node) == (set(BLOBS), set(NAMES))
+            assert await readable_items(node) == (set(BLOBS), set(NAMES))
             check_tallies(node.device)
 
     on_node(work)

@@ -90,7 +90,9 @@ OTHERS = {"ListBuckets", "CreateBucket", "DeleteObjects", "PostObject", "UpdateO
 NEW = {"PutObject", "CopyObject", "CreateMultipartUpload", "UploadPart", "UploadPartCopy", "CompleteMultipartUpload"}  # fmt: skip
 
 
-def asked(operation: str, attributes: dict[str, str], of_object: dict[str, str]) -> dict[str, int]:
+def statuses_by_caller(
+    operation: str, attributes: dict[str, str], of_object: dict[str, str]
+) -> dict[str, int]:
     """Return each caller's status. An authorized caller may still get another error."""
     statuses = {}
     entry = OPERATIONS[operation]
@@ -129,27 +131,30 @@ def test_each_operation_requires_its_own_permission(
 ) -> None:
     """No other grant allows the operation, and only the grantee gains access."""
     owner_only, other = ["owner"], ["owner", "other"]
-    assert allowed(asked(operation, {}, {})) == owner_only
+    assert allowed(statuses_by_caller(operation, {}, {})) == owner_only
     policy_grant = by_policy(*actions.split(","))
-    assert allowed(asked(operation, policy_grant, {})) == other
+    assert allowed(statuses_by_caller(operation, policy_grant, {})) == other
     lists = {
         "bucket": by_list(permission.partition(":")[2] if ":" in permission else "FULL_CONTROL"),
         "object": by_list(permission.partition(":")[2] if ":" in permission else "FULL_CONTROL"),
     }
     expected = owner_only if permission == "-" else other
-    assert allowed(asked(operation, lists["bucket"], lists["object"])) == expected
+    assert allowed(statuses_by_caller(operation, lists["bucket"], lists["object"])) == expected
     if ":" in permission:  # The same grant on the other resource's ACL must not count.
         acl_resource = permission.partition(":")[0]
         full = by_list("FULL_CONTROL")
         wrong = ({}, full) if acl_resource == "bucket" else (full, {})
-        assert allowed(asked(operation, *wrong)) == owner_only
-    assert allowed(asked(operation, policy_grant | lists["bucket"], lists["object"])) == other
+        assert allowed(statuses_by_caller(operation, *wrong)) == owner_only
+    assert (
+        allowed(statuses_by_caller(operation, policy_grant | lists["bucket"], lists["object"]))
+        == other
+    )
 
 
 @pytest.mark.parametrize("operation", sorted(OF_ACCOUNT))
 def test_bucket_policy_operations_are_limited_to_owner_account(operation: str) -> None:
     """Another account gets 405 even if the policy grants the action."""
-    assert asked(operation, {}, {})["other"] == 403
-    statuses = asked(operation, by_policy(operation), {})
+    assert statuses_by_caller(operation, {}, {})["other"] == 403
+    statuses = statuses_by_caller(operation, by_policy(operation), {})
     assert statuses["other"] == 405
     assert allowed(statuses) == ["owner"]

@@ -50,7 +50,7 @@ def prepare(cloud: Harness, before=None, after=None, headers=None) -> Fixture:
     return Fixture(cloud, stored.headers.get("x-amz-version-id", "null"), upload, part)
 
 
-def let_time_pass(cloud: Harness) -> None:
+def advance_past_expiry(cloud: Harness) -> None:
     """Let every expiry pass, apply the lifecycle rules, and drop the caches."""
     cloud.elapsed_us += 3 * object_lock.DAY_US
     cloud.run(Expiration(cloud.env, cloud.store).one_pass(cloud.env.wall_us() + cloud.elapsed_us))
@@ -73,7 +73,7 @@ def test_the_request_is_valid(cloud, name):
 def test_versioning_keeps_the_content_of_a_version(cloud, name, null_version):
     state = prepare(cloud, {} if null_version else VERSIONED, VERSIONED)
     MUTATIONS[name].send(state)
-    let_time_pass(cloud)
+    advance_past_expiry(cloud)
     if not name.endswith("suspend"):  # A later write must not drop an expired version either.
         assert cloud.s3("PUT", "bkt/k", body=b"later").status == 200
     reply = cloud.s3("GET", f"bkt/k?versionId={state.version}")
@@ -127,7 +127,7 @@ def test_a_locked_version_is_immutable(cloud, name, kind):
 
     before = observe()
     MUTATIONS[name].send(state)
-    let_time_pass(cloud)
+    advance_past_expiry(cloud)
     assert observe() == before
 
 
@@ -154,7 +154,7 @@ def test_a_key_survives_when_deletions_are_denied(cloud, name, settings):
     state = prepare(cloud, after=settings)
     assert cloud.set_policy(deny(["s3:DeleteObject", "s3:DeleteObjectVersion"])).status == 204
     MUTATIONS[name].send(state)
-    let_time_pass(cloud)
+    advance_past_expiry(cloud)
     # As in S3, a bucket policy does not restrict lifecycle rules.
     assert cloud.s3("HEAD", "bkt/k").status == (404 if name == "s3 lifecycle" else 200)
 

@@ -16,7 +16,7 @@ ADMINISTRATOR = Principal("AUTH_third", "id-ada", "ada", administrator=True)
 PEOPLE = {"owner": OWNER, "reader": READER, "stranger": STRANGER, "nobody": NOBODY}
 
 
-def asked(principal, action, key="k", bucket="b", **context):
+def access_request(principal, action, key="k", bucket="b", **context):
     """Return an access request for bucket `b` of AUTH_own.
 
     A keyword such as `aws_sourceip` sets a condition key.
@@ -31,7 +31,7 @@ def asked(principal, action, key="k", bucket="b", **context):
 
 
 def may(principal, action, bucket=None, object_=None, **context):
-    return decide(asked(principal, action, **context), bucket or {}, object_).allowed
+    return decide(access_request(principal, action, **context), bucket or {}, object_).allowed
 
 
 def statement(effect="Allow", principal="*", action="s3:*", resource=None, **more):

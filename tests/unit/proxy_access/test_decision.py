@@ -17,7 +17,7 @@ from tests.unit.proxy_access.people import (
     PEOPLE,
     READER,
     STRANGER,
-    asked,
+    access_request,
     may,
     policy,
     statement,
@@ -197,10 +197,13 @@ def test_unreadable_rules_deny_all_but_replacing_the_policy():
 def test_reason_names_the_deciding_rule():
     """It names a statement by Sid or number, and a grant by its grantee."""
     bucket = policy(statement(Sid="readers"), DENY)
-    assert decide(asked(OWNER, "GetObject"), bucket).reason == "statement 2 of the policy denies it"
+    assert (
+        decide(access_request(OWNER, "GetObject"), bucket).reason
+        == "statement 2 of the policy denies it"
+    )
     bucket = policy(statement(Sid="readers"))
-    assert 'statement 1 ("readers")' in decide(asked(NOBODY, "GetObject"), bucket).reason
-    reason = decide(asked(NOBODY, "ListBucket"), {"s3:acl": "READ=AllUsers"}).reason
+    assert 'statement 1 ("readers")' in decide(access_request(NOBODY, "GetObject"), bucket).reason
+    reason = decide(access_request(NOBODY, "ListBucket"), {"s3:acl": "READ=AllUsers"}).reason
     assert "grants READ to AllUsers" in reason
 
 
@@ -231,7 +234,7 @@ TAGGED = statement(Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes
 )  # fmt: skip
 def test_object_is_read_first_only_if_it_affects_the_decision(who, action, bucket, needed):
     """The owner's ordinary requests need no extra read."""
-    assert needs_object(asked(who, action), bucket) is needed
+    assert needs_object(access_request(who, action), bucket) is needed
 
 
 def test_object_tags_can_grant_access():

@@ -14,13 +14,20 @@ from proxy.access.decision import decide, needs_object
 from proxy.access.identity_policy import may_assume
 from proxy.access.policy import parse_identity, parse_trust
 from proxy.access.principal import Principal
-from tests.unit.proxy_access.people import OWNER, READER, asked, document, policy, statement
+from tests.unit.proxy_access.people import (
+    OWNER,
+    READER,
+    access_request,
+    document,
+    policy,
+    statement,
+)
 
 ROLE = "arn:aws:iam::111111111111:role/app/r"
 BOB = "arn:aws:iam::111111111111:user/bob"
 
 
-def own(effect="Allow", action="s3:*", resource="*", **more):
+def identity_policy_document(effect="Allow", action="s3:*", resource="*", **more):
     return document({"Effect": effect, "Action": action, "Resource": resource, **more})
 
 
@@ -30,8 +37,8 @@ def user(*documents, account="AUTH_own", limits=(), **more):
     return Principal(account, "id-bob", "bob", policies=(documents, *limits), **fields)
 
 
-READ = own(action="s3:GetObject", resource="arn:aws:s3:::b/*")
-DENY = own("Deny", "s3:GetObject")
+READ = identity_policy_document(action="s3:GetObject", resource="arn:aws:s3:::b/*")
+DENY = identity_policy_document("Deny", "s3:GetObject")
 TO_BOB = policy(statement(principal={"AWS": BOB}))
 TO_ACCOUNT = policy(statement(principal={"AWS": "111111111111"}))
 TO_ALL = policy(statement())
@@ -52,7 +59,7 @@ DENIED = policy(statement("Deny", principal={"AWS": BOB}))
         ((), TO_ALL, True, False),
         ((READ,), DENIED, False, False),
         ((READ, DENY), TO_BOB, False, False),
-        ((own("Deny", "s3:PutObject"), READ), {}, True, False),
+        ((identity_policy_document("Deny", "s3:PutObject"), READ), {}, True, False),
     ],
 )
 def test_identity_and_bucket_policies_are_combined(documents, bucket, at_home, abroad):
@@ -61,47 +68,62 @@ def test_identity_and_bucket_policies_are_combined(documents, bucket, at_home, a
     A deny in either one wins.
     """
     for account, expected in (("AUTH_own", at_home), ("AUTH_other", abroad)):
-        question = asked(user(*documents, account=account), "GetObject")
+        question = access_request(user(*documents, account=account), "GetObject")
         assert decide(question, bucket, {}).allowed is expected
 
 
 def test_session_policy_limits_the_session():
     """Neither the role's policies nor the bucket's can extend the session policy."""
-    limit = ((own(action="s3:ListBucket"),),)
+    limit = ((identity_policy_document(action="s3:ListBucket"),),)
     for documents, bucket in (((READ,), {}), ((), TO_BOB), ((READ,), TO_BOB)):
-        assert not decide(asked(user(*documents, limits=limit), "GetObject"), bucket, {}).allowed
-    both = user(own(), limits=limit)
-    assert decide(asked(both, "ListBucket"), {}).allowed
+        assert not decide(
+            access_request(user(*documents, limits=limit), "GetObject"), bucket, {}
+        ).allowed
+    both = user(identity_policy_document(), limits=limit)
+    assert decide(access_request(both, "ListBucket"), {}).allowed
 
 
 def test_cost_of_a_users_policies_is_bounded():
     """Every request evaluates all of the caller's policies, so oversized ones deny all."""
-    slow = [own(resource=f"arn:aws:s3:::b/{n}?*") for n in range(21)]
-    assert decide(asked(user(own(), *slow[:20]), "GetObject"), {}).allowed
-    assert not decide(asked(user(own(), *slow), "GetObject"), {}).allowed
-    long = [own(resource=[f"arn:aws:s3:::{n}/{m:0100}" for m in range(150)]) for n in range(8)]
-    assert not decide(asked(user(own(), *long), "GetObject"), {}).allowed
+    slow = [identity_policy_document(resource=f"arn:aws:s3:::b/{n}?*") for n in range(21)]
+    assert decide(
+        access_request(user(identity_policy_document(), *slow[:20]), "GetObject"), {}
+    ).allowed
+    assert not decide(
+        access_request(user(identity_policy_document(), *slow), "GetObject"), {}
+    ).allowed
+    long = [
+        identity_policy_document(resource=[f"arn:aws:s3:::{n}/{m:0100}" for m in range(150)])
+        for n in range(8)
+    ]
+    assert not decide(
+        access_request(user(identity_policy_document(), *long), "GetObject"), {}
+    ).allowed
 
 
 def test_identity_policies_can_use_tags_and_user_names():
     """A tag condition forces reading the object, and a variable gives each user a folder."""
-    tagged = own(Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes"}})
-    question = asked(user(tagged), "GetObject")
+    tagged = identity_policy_document(
+        Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes"}}
+    )
+    question = access_request(user(tagged), "GetObject")
     assert needs_object(question, {})
     assert decide(question, {}, {"s3:tags": "open=yes"}).allowed
     assert not decide(question, {}, {"s3:tags": "open=no"}).allowed
-    home = user(own(resource="arn:aws:s3:::b/${aws:username}/*"))
-    assert decide(asked(home, "PutObject", "bob/x"), {}).allowed
-    assert not decide(asked(home, "PutObject", "eve/x"), {}).allowed
+    home = user(identity_policy_document(resource="arn:aws:s3:::b/${aws:username}/*"))
+    assert decide(access_request(home, "PutObject", "bob/x"), {}).allowed
+    assert not decide(access_request(home, "PutObject", "eve/x"), {}).allowed
 
 
 def test_role_is_matched_only_by_its_arn():
     """A grant to a user of the same name does not apply to the role, or vice versa."""
     session = user(READ, account="AUTH_other", role="app/r")
     to_role = policy(statement(principal={"AWS": ROLE}))
-    assert decide(asked(session, "GetObject"), to_role, {}).allowed
-    assert not decide(asked(session, "GetObject"), TO_BOB, {}).allowed
-    assert not decide(asked(user(READ, account="AUTH_other"), "GetObject"), to_role, {}).allowed
+    assert decide(access_request(session, "GetObject"), to_role, {}).allowed
+    assert not decide(access_request(session, "GetObject"), TO_BOB, {}).allowed
+    assert not decide(
+        access_request(user(READ, account="AUTH_other"), "GetObject"), to_role, {}
+    ).allowed
 
 
 def trust(**principal):
@@ -110,7 +132,7 @@ def trust(**principal):
     )
 
 
-MAY = own(action="sts:AssumeRole", resource=ROLE)
+MAY = identity_policy_document(action="sts:AssumeRole", resource=ROLE)
 
 
 @pytest.mark.parametrize(
@@ -120,8 +142,8 @@ MAY = own(action="sts:AssumeRole", resource=ROLE)
         (user(MAY), BOB, True, True),
         (user(), "111111111111", False, False),
         (user(MAY), "111111111111", True, True),
-        (user(own()), "111111111111", False, False),
-        (user(MAY, own("Deny", "*")), BOB, False, False),
+        (user(identity_policy_document()), "111111111111", False, False),
+        (user(MAY, identity_policy_document("Deny", "*")), BOB, False, False),
         (user(MAY), "222222222222", False, False),
         (OWNER, "own", True, True),
         (READER, "own", False, False),

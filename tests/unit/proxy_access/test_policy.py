@@ -24,7 +24,7 @@ from tests.unit.proxy_access.people import policy as with_policy
 ID = "0123456789abcdef0123456789abcdef"
 
 
-def refusal(text):
+def rejection_message(text):
     with pytest.raises(Refused) as caught:
         policy.parse(text if isinstance(text, str) else document(text), "b")
     assert caught.value.code == "MalformedPolicy"
@@ -89,7 +89,7 @@ def without(name):
 )  # fmt: skip
 def test_invalid_policy_is_rejected_with_a_specific_message(given, named):
     """The MalformedPolicy message must name the invalid part."""
-    assert named in refusal(given)
+    assert named in rejection_message(given)
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_condition_operators_behave_as_documented(operator, value, context, hold
     name = next(iter(context), "s3_prefix").replace("_", ":", 1)
     conditional_statement = statement(action="s3:ListBucket", Condition={operator: {name: value}})
     if holds is None:
-        assert operator in refusal(conditional_statement)
+        assert operator in rejection_message(conditional_statement)
     else:
         assert may(STRANGER, "ListBucket", with_policy(conditional_statement), **context) is holds
 

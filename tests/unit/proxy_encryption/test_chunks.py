@@ -54,7 +54,7 @@ def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
     read_plan = plan(layout, KEY, start, length)
     fetched, at, result = stored[read_plan.start : read_plan.start + read_plan.length], 0, []
     for piece in read_plan.pieces:
-        result.append(piece.opened(fetched[at : at + piece.length]))
+        result.append(piece.decrypt(fetched[at : at + piece.length]))
         at += piece.length
     assert at == len(fetched) == read_plan.length
     return b"".join(result)

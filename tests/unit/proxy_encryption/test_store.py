@@ -13,7 +13,7 @@ import pytest
 from core.errors import Corrupt, Refused, RingstackError
 from core.limits import STRIPE_BYTES
 from proxy.encryption import envelope
-from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, kept
+from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_default
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
@@ -67,7 +67,7 @@ def on_cluster(tmp_path: Path) -> Callable[[Work], Any]:
             masters = FixedMasters(b"m" * 32)
             named_keys = StoredKeys(local.store, local.env, masters)
             store = EncryptedStore(local.store, local.env, masters, named_keys)
-            change = {ATTRIBUTE: kept(BucketEncryption(AES256))}
+            change = {ATTRIBUTE: encode_default(BucketEncryption(AES256))}
             await store.create_container(A, C, policy=None, change=change)
             await store.create_container(A, "open", policy=None, change={})
             return await work(store, local.store)

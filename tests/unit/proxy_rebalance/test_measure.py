@@ -7,7 +7,7 @@ import dataclasses
 from objectd import wire
 from ring.build import build
 from ring.epoch import Epoch
-from sim.cluster import make_draft
+from sim.cluster import build_draft
 from store.rebalance.measure import measure, movement
 from store.repair.plan import Table
 from tests.model import rings
@@ -85,7 +85,7 @@ def test_target_must_be_full_if_the_source_is_unresponsive() -> None:
 
 def test_unresponsive_node_with_third_replicas_does_not_block_change() -> None:
     """Its contents are unknown, and no other device has to drop data for it."""
-    grown = build(make_draft(3), build(make_draft(2, 2), None).epoch).epoch
+    grown = build(build_draft(3), build(build_draft(2, 2), None).epoch).epoch
     tables = full(grown)
     assert movement(grown, tables).done
     tables[2] = Table({}, {})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from objectd import wire
-from store.repair.plan import Give, Table, piece_work, range_work
+from store.repair.plan import Release, Table, piece_work, range_work
 from tests.support.local_cluster import ring_of
 
 EPOCH = ring_of([f"unix:/s{number}" for number in range(6)])
@@ -20,36 +20,36 @@ def stray_of(policy: int, partition: int) -> int:
     return next(n for n in range(6) if n not in homes(policy, partition))
 
 
-class Held:
+class DeviceTables:
     """Builder for the piece and range tables of six devices."""
 
     def __init__(self) -> None:
         self.tables = {device: Table({}, {}) for device in range(6)}
 
-    def piece(self, device: int, key: tuple[int, int, int], count: int = 10) -> Held:
+    def piece(self, device: int, key: tuple[int, int, int], count: int = 10) -> DeviceTables:
         row = wire.PiecesRow(*key, count, 100 * count, bytes([count]) * 16)
         self.tables[device].pieces[key] = row
         return self
 
-    def full(self, policy: int, partition: int) -> Held:
+    def full(self, policy: int, partition: int) -> DeviceTables:
         for position, device in enumerate(homes(policy, partition)):
             self.piece(device, (policy, partition, position if policy else 0))
         return self
 
-    def lose(self, device: int, key: tuple[int, int, int]) -> Held:
+    def lose(self, device: int, key: tuple[int, int, int]) -> DeviceTables:
         del self.tables[device].pieces[key]
         return self
 
 
 def test_partitions_in_sync_need_no_repair() -> None:
     """Replicas and fragments of the same blobs produce equal table rows."""
-    state = Held().full(REPLICATED, 3).full(CODED, 4)
+    state = DeviceTables().full(REPLICATED, 3).full(CODED, 4)
     assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
 
 
 def test_partitions_with_least_redundancy_come_first() -> None:
     """Partitions with no spare replica or fragment precede one with two replicas left."""
-    state = Held().full(REPLICATED, 1).full(REPLICATED, 2).full(CODED, 3)
+    state = DeviceTables().full(REPLICATED, 1).full(REPLICATED, 2).full(CODED, 3)
     first, second, _ = homes(REPLICATED, 2)
     state.lose(homes(REPLICATED, 1)[0], (REPLICATED, 1, 0))
     state.lose(first, (REPLICATED, 2, 0)).lose(second, (REPLICATED, 2, 0))
@@ -64,7 +64,7 @@ def test_partitions_with_least_redundancy_come_first() -> None:
 
 def test_agent_repairs_only_its_local_devices() -> None:
     """A device with missing pieces is filled by the agent on its own node."""
-    state = Held().full(REPLICATED, 1)
+    state = DeviceTables().full(REPLICATED, 1)
     lost = homes(REPLICATED, 1)[0]
     state.lose(lost, (REPLICATED, 1, 0))
     [fill], _ = piece_work(EPOCH, state.tables, [lost])
@@ -79,24 +79,24 @@ def test_handoffs_are_scanned_and_drained() -> None:
     All primaries may lack a piece that only the handoff holds.
     """
     stray = stray_of(REPLICATED, 1)
-    state = Held().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
+    state = DeviceTables().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
     fills, gives = piece_work(EPOCH, state.tables, range(6))
     assert {fill.device for fill in fills} == set(homes(REPLICATED, 1))
     assert all(fill.sources == (stray,) for fill in fills)
-    assert gives == [Give(REPLICATED, 1, stray, 0)]
+    assert gives == [Release(REPLICATED, 1, stray, 0)]
 
 
 def test_fragment_on_wrong_primary_is_misplaced() -> None:
     """Each fragment number has its own row, so equal digests do not hide the error."""
     wrong = homes(CODED, 2)[0]
-    state = Held().full(CODED, 2).piece(wrong, (CODED, 2, 1))
+    state = DeviceTables().full(CODED, 2).piece(wrong, (CODED, 2, 1))
     _, gives = piece_work(EPOCH, state.tables, range(6))
-    assert gives == [Give(CODED, 2, wrong, 1)]
+    assert gives == [Release(CODED, 2, wrong, 1)]
 
 
 def test_plan_lists_fragments_that_peers_also_lack() -> None:
     """One set of reads can then rebuild all missing fragments."""
-    state = Held().full(CODED, 2)
+    state = DeviceTables().full(CODED, 2)
     a, b, c = homes(CODED, 2)
     state.lose(a, (CODED, 2, 0)).lose(b, (CODED, 2, 1))
     [fill], _ = piece_work(EPOCH, state.tables, [a])
@@ -106,7 +106,7 @@ def test_plan_lists_fragments_that_peers_also_lack() -> None:
 
 def test_unreachable_device_is_no_source_and_triggers_no_repair() -> None:
     """Its copies do not count as redundancy, which raises the priority of other repairs."""
-    state = Held().full(REPLICATED, 1)
+    state = DeviceTables().full(REPLICATED, 1)
     away, lost, _ = homes(REPLICATED, 1)
     del state.tables[away]
     assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
@@ -118,7 +118,7 @@ def test_unreachable_device_is_no_source_and_triggers_no_repair() -> None:
 
 def test_ranges_are_compared_by_partition() -> None:
     """A device compares only with the partition's replicas whose rows differ."""
-    state = Held()
+    state = DeviceTables()
     a, b, c = (device.id for device in EPOCH.primaries(5, 3))
     for device, digest in ((a, b"1"), (b, b"1"), (c, b"2")):
         state.tables[device].ranges[5] = wire.RangesOfRow(5, 1, 1, digest * 16)

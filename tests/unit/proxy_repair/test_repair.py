@@ -17,7 +17,7 @@ from store.cluster import Target
 from store.containers import OBJECTS
 from store.layout import layout_of
 from store.record import BodyDigest, Draft, ObjectName
-from store.repair.agent import PassResult, heal, one_pass
+from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
 
@@ -48,7 +48,7 @@ async def store_all(cluster: LocalCluster, containers: Iterable[str] = CONTAINER
             await cluster.store.put_object(where, pieces(body_of(container, size)), draft)
 
 
-async def make_containers(cluster: LocalCluster) -> None:
+async def create_containers(cluster: LocalCluster) -> None:
     for container, policy in CONTAINERS.items():
         await cluster.store.create_container(ACCOUNT, container, policy=policy, change={})
 
@@ -69,7 +69,7 @@ async def repair(cluster: LocalCluster) -> PassResult:
     registers = blobs = handoffs = 0
     for _ in range(5):
         assert await cluster.cluster.wait_up(5)
-        done = await one_pass(cluster.cluster, cluster.store, Throttle(PACE))
+        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(PACE))
         registers, blobs = registers + done.registers, blobs + done.blobs
         handoffs += done.handoffs
         if done.complete:
@@ -102,7 +102,7 @@ async def all_have_it(cluster: LocalCluster) -> None:
 def run(root: Path, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
     async def body() -> None:
         async with LocalCluster(root) as cluster:
-            await make_containers(cluster)
+            await create_containers(cluster)
             await scenario(cluster)
 
     asyncio.run(body())
@@ -212,7 +212,7 @@ def test_unreachable_peer_leaves_the_pass_incomplete(tmp_path: Path) -> None:
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
         await cluster.stop(3)
-        done = await one_pass(cluster.cluster, cluster.store, Throttle(PACE))
+        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(PACE))
         assert not done.complete
         await cluster.start(3)
         assert await cluster.cluster.wait_up(5)

@@ -39,7 +39,7 @@ def policy(bucket, principal="*", action="s3:GetObject"):
     )
 
 
-def shown(response):
+def grants_of(response):
     """Return the (grantee, permission) pairs of an ACL response."""
     return {
         (grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"])
@@ -47,7 +47,7 @@ def shown(response):
     }
 
 
-def kept(site, bucket):
+def bucket_attributes(site, bucket):
     """Return the stored attributes of a bucket."""
     return site.run(site.store.get_container(CREDENTIALS.account, bucket)).attributes
 
@@ -89,21 +89,21 @@ def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
         ({"Bucket": bucket, "Key": "k"}, s3.put_object_acl, s3.get_object_acl),
     ):
         put(**name, ACL="public-read")
-        assert shown(get(**name)) == {(owner_id, "FULL_CONTROL"), (EVERYBODY, "READ")}
+        assert grants_of(get(**name)) == {(owner_id, "FULL_CONTROL"), (EVERYBODY, "READ")}
         put(**name, GrantRead=f'id="{OTHER}", uri="{EVERYBODY}"')
         response = get(**name)
-        assert shown(response) == {(OTHER, "READ"), (EVERYBODY, "READ")}
+        assert grants_of(response) == {(OTHER, "READ"), (EVERYBODY, "READ")}
         document = {"Owner": response["Owner"], "Grants": response["Grants"][:1]}
         put(**name, AccessControlPolicy=document)
-        assert shown(get(**name)) == {(OTHER, "READ")}
+        assert grants_of(get(**name)) == {(OTHER, "READ")}
         put(**name, ACL="private")
-        assert shown(get(**name)) == {(owner_id, "FULL_CONTROL")}
+        assert grants_of(get(**name)) == {(owner_id, "FULL_CONTROL")}
         assert refusal(put, **name, ACL="private", GrantRead=f"id={OTHER}")[0] == "InvalidRequest"
         assert refusal(put, **name, GrantRead="everybody") == ("InvalidArgument", 400)
         assert refusal(put, **name, GrantRead="emailAddress=a@b.c") == ("NotImplemented", 501)
         document["Owner"] = {"ID": OTHER}
         assert refusal(put, **name, AccessControlPolicy=document) == ("AccessDenied", 403)
-    assert "s3:acl" not in kept(site, bucket)
+    assert "s3:acl" not in bucket_attributes(site, bucket)
     assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"a": "b"}
 
 
@@ -139,18 +139,18 @@ def test_acl_with_too_many_grants_is_rejected(site, bucket):
 def test_uploads_and_copies_set_their_own_acls(s3, bucket):
     """Put, copy and multipart uploads accept an ACL, and a copy does not inherit one."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-    assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="k"))
+    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))
     source = {"Bucket": bucket, "Key": "k"}
     s3.copy_object(Bucket=bucket, Key="plain", CopySource=source)
-    assert len(shown(s3.get_object_acl(Bucket=bucket, Key="plain"))) == 1
+    assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="plain"))) == 1
     s3.copy_object(Bucket=bucket, Key="open", CopySource=source, ACL="public-read")
-    assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="open"))
+    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="open"))
     upload = s3.create_multipart_upload(Bucket=bucket, Key="parts", ACL="public-read")["UploadId"]
     params = {"Bucket": bucket, "Key": "parts", "UploadId": upload}
     etag = s3.upload_part(**params, PartNumber=1, Body=b"x")["ETag"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
     s3.complete_multipart_upload(**params, MultipartUpload=parts)
-    assert (EVERYBODY, "READ") in shown(s3.get_object_acl(Bucket=bucket, Key="parts"))
+    assert (EVERYBODY, "READ") in grants_of(s3.get_object_acl(Bucket=bucket, Key="parts"))
 
 
 def test_bucket_owner_enforced_disables_acls(s3, bucket):
@@ -171,13 +171,13 @@ def test_bucket_owner_enforced_disables_acls(s3, bucket):
     put("BucketOwnerEnforced")
     controls = s3.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]
     assert controls["Rules"] == [{"ObjectOwnership": "BucketOwnerEnforced"}]
-    assert len(shown(s3.get_object_acl(Bucket=bucket, Key="k"))) == 1
+    assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))) == 1
     refused = ("AccessControlListNotSupported", 400)
     assert refusal(s3.put_bucket_acl, Bucket=bucket, ACL="public-read") == refused
     assert refusal(s3.put_object, Bucket=bucket, Key="n", ACL="public-read") == refused
     s3.put_object(Bucket=bucket, Key="n", ACL="bucket-owner-full-control")
     s3.delete_bucket_ownership_controls(Bucket=bucket)
-    assert len(shown(s3.get_object_acl(Bucket=bucket, Key="k"))) == 2
+    assert len(grants_of(s3.get_object_acl(Bucket=bucket, Key="k"))) == 2
 
 
 def test_public_access_block_rejects_and_hides_public_grants(s3, bucket):
@@ -188,10 +188,10 @@ def test_public_access_block_rejects_and_hides_public_grants(s3, bucket):
 
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
     block(IgnorePublicAcls=True)
-    assert len(shown(s3.get_bucket_acl(Bucket=bucket))) == 1
+    assert len(grants_of(s3.get_bucket_acl(Bucket=bucket))) == 1
     s3.put_object(Bucket=bucket, Key="k", ACL="public-read")
     block(BlockPublicAcls=True)
-    assert len(shown(s3.get_bucket_acl(Bucket=bucket))) == 2
+    assert len(grants_of(s3.get_bucket_acl(Bucket=bucket))) == 2
     denied = ("AccessDenied", 403)
     assert refusal(s3.put_object, Bucket=bucket, Key="k", ACL="public-read") == denied
     assert refusal(s3.put_bucket_acl, Bucket=bucket, ACL="authenticated-read") == denied
@@ -222,10 +222,10 @@ def test_public_access_block_without_valid_flag_is_rejected(site, bucket, inner,
 def test_bucket_is_created_with_acl_and_ownership(s3, site):
     """Creating the bucket again changes neither setting."""
     s3.create_bucket(Bucket="opened", ACL="public-read", ObjectOwnership="ObjectWriter")
-    before = dict(kept(site, "opened"))
+    before = dict(bucket_attributes(site, "opened"))
     assert {"s3:acl", "s3:ownership"} <= set(before)
     s3.create_bucket(Bucket="opened", ACL="public-read-write")
-    assert kept(site, "opened") == before
+    assert bucket_attributes(site, "opened") == before
     create = s3.create_bucket
     both = {"Bucket": "closed", "ACL": "public-read", "ObjectOwnership": "BucketOwnerEnforced"}
     assert refusal(create, **both) == ("InvalidBucketAclWithObjectOwnership", 400)
@@ -237,10 +237,10 @@ def test_bucket_records_that_other_accounts_could_write(s3, site, bucket):
     """The flag is permanent, because their objects outlive the permission."""
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
-    assert "s3:foreign-writes" not in kept(site, bucket)
+    assert "s3:foreign-writes" not in bucket_attributes(site, bucket)
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "other"}, "s3:Put*"))
     s3.delete_bucket_policy(Bucket=bucket)
-    assert "s3:foreign-writes" in kept(site, bucket)
+    assert "s3:foreign-writes" in bucket_attributes(site, bucket)
 
 
 @pytest.mark.parametrize(

@@ -60,17 +60,17 @@ def test_composite_checksum_is_the_checksum_of_part_digests():
 
 def test_upload_declares_checksum_in_header_or_trailer():
     """A header supplies the value immediately, and a trailer supplies it after the body."""
-    declared = checksum.wanted({b"x-amz-checksum-crc32": b"NhCmhg=="})
+    declared = checksum.requested_checksum({b"x-amz-checksum-crc32": b"NhCmhg=="})
     assert declared is not None
     assert (declared.algorithm.name, declared.value, declared.trailing) == (
         "CRC32",
         "NhCmhg==",
         False,
     )
-    later = checksum.wanted({b"x-amz-trailer": b"x-amz-checksum-crc64nvme"})
+    later = checksum.requested_checksum({b"x-amz-trailer": b"x-amz-checksum-crc64nvme"})
     assert later is not None
     assert (later.algorithm.name, later.value, later.trailing) == ("CRC64NVME", None, True)
-    assert checksum.wanted({b"x-amz-checksum-mode": b"ENABLED"}) is None
+    assert checksum.requested_checksum({b"x-amz-checksum-mode": b"ENABLED"}) is None
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_upload_declares_checksum_in_header_or_trailer():
 def test_inconsistent_checksum_headers_are_rejected(headers):
     """Malformed values, multiple algorithms and missing values produce InvalidRequest."""
     with pytest.raises(S3Error) as caught:
-        checksum.wanted(headers)
+        checksum.requested_checksum(headers)
     assert caught.value.code == "InvalidRequest"
 
 

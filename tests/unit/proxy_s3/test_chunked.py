@@ -57,7 +57,7 @@ def decode(decoder: Decoder, *bodies: bytes) -> bytes:
     return b"".join(pieces)
 
 
-def refusal(decoder: Decoder, *bodies: bytes) -> str:
+def error_code(decoder: Decoder, *bodies: bytes) -> str:
     with pytest.raises(S3Error) as caught:
         decode(decoder, *bodies)
     return caught.value.code
@@ -86,7 +86,7 @@ def test_a_body_cut_at_any_byte_is_incomplete():
     """CVE-2026-49017: a body truncated at any byte must end the request."""
     # Only the final empty line may be missing.
     for cut in set(range(len(UNSIGNED))) - {len(UNSIGNED) - 2}:
-        assert refusal(unsigned(), UNSIGNED[:cut]) == "IncompleteBody"
+        assert error_code(unsigned(), UNSIGNED[:cut]) == "IncompleteBody"
     assert decode(unsigned(), UNSIGNED) == b"hello world"
 
 
@@ -96,7 +96,7 @@ def test_a_signed_body_cut_around_any_line_is_incomplete():
     cuts = {cut for cut in range(len(body)) if not 200 < cut < 65_000 and cut % 3 == 0}
     cuts |= set(range(len(body) - 200, len(body)))
     for cut in cuts - {len(body) - 2}:  # Only the final empty line may be missing.
-        assert refusal(with_trailer(), body[:cut]) == "IncompleteBody"
+        assert error_code(with_trailer(), body[:cut]) == "IncompleteBody"
 
 
 def test_the_final_empty_line_is_optional():
@@ -106,7 +106,7 @@ def test_the_final_empty_line_is_optional():
     assert decode(signed(), *CHUNKS[:-1]) == PLAIN
     assert decode(with_trailer(), *TRAILER_CHUNKS[:-1]) == PLAIN
     forged = TRAILER_CHUNKS[-2].replace(b":d8", b":00")
-    assert refusal(with_trailer(), *TRAILER_CHUNKS[:-2], forged) == "SignatureDoesNotMatch"
+    assert error_code(with_trailer(), *TRAILER_CHUNKS[:-2], forged) == "SignatureDoesNotMatch"
 
 
 @pytest.mark.parametrize("at", [0, 2, 4])
@@ -114,25 +114,25 @@ def test_wrong_chunk_signature_is_rejected(at):
     """The signature of the final, empty chunk is verified too."""
     chunks = list(CHUNKS)
     chunks[at] = chunks[at].replace(b"=", b"=0", 1)
-    assert refusal(signed(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(signed(), *chunks) == "SignatureDoesNotMatch"
 
 
 def test_modified_chunk_data_is_rejected():
     chunks = list(CHUNKS)
     chunks[3] = b"b" + chunks[3][1:]
-    assert refusal(signed(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(signed(), *chunks) == "SignatureDoesNotMatch"
 
 
 def test_chunks_cannot_be_swapped_dropped_or_repeated():
     """Each chunk signature is chained to the previous one."""
     first, second, end = CHUNKS[:2], CHUNKS[2:4], CHUNKS[4:]
-    assert refusal(signed(), *second, *first, *end) == "SignatureDoesNotMatch"
-    assert refusal(signed(1024), *second, *end) == "SignatureDoesNotMatch"
-    assert refusal(signed(), *first, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed(), *second, *first, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed(1024), *second, *end) == "SignatureDoesNotMatch"
+    assert error_code(signed(), *first, *end) == "SignatureDoesNotMatch"
 
 
 def test_signed_mode_rejects_unsigned_chunk():
-    assert refusal(signed(5), b"5\r\nhello\r\n0\r\n\r\n") == "InvalidRequest"
+    assert error_code(signed(5), b"5\r\nhello\r\n0\r\n\r\n") == "InvalidRequest"
 
 
 @pytest.mark.parametrize(
@@ -144,14 +144,14 @@ def test_signed_mode_rejects_unsigned_chunk():
 )
 def test_a_trailer_must_be_signed(trailer, code):
     """A wrong signature and a missing signature are both rejected."""
-    assert refusal(with_trailer(), *TRAILER_CHUNKS[:6], trailer, b"\r\n") == code
+    assert error_code(with_trailer(), *TRAILER_CHUNKS[:6], trailer, b"\r\n") == code
 
 
 def test_modified_trailer_is_rejected():
     """The trailer signature covers the trailer's value."""
     chunks = list(TRAILER_CHUNKS)
     chunks[5] = b"x-amz-checksum-crc32c:AAAAAA==\r\n"
-    assert refusal(with_trailer(), *chunks) == "SignatureDoesNotMatch"
+    assert error_code(with_trailer(), *chunks) == "SignatureDoesNotMatch"
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_modified_trailer_is_rejected():
 )
 def test_trailer_must_match_the_announced_names(tail):
     """Missing, different, repeated, extra and malformed trailers are rejected."""
-    assert refusal(unsigned(), b"b\r\nhello world\r\n0\r\n" + tail) == "MalformedTrailerError"
+    assert error_code(unsigned(), b"b\r\nhello world\r\n0\r\n" + tail) == "MalformedTrailerError"
 
 
 @pytest.mark.parametrize(
@@ -192,14 +192,14 @@ def test_trailer_must_match_the_announced_names(tail):
 )
 def test_malformed_framing_is_rejected(body):
     """Sizes must be plain hexadecimal, and lines must be short and end in CRLF."""
-    assert refusal(unsigned(), body) == "InvalidRequest"
+    assert error_code(unsigned(), body) == "InvalidRequest"
 
 
 def test_decoded_length_mismatch_is_incomplete_body():
     """Chunk sizes are checked against x-amz-decoded-content-length before any data."""
-    assert refusal(unsigned(10), UNSIGNED) == "IncompleteBody"
-    assert refusal(unsigned(12), UNSIGNED) == "IncompleteBody"
-    assert refusal(unsigned(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
+    assert error_code(unsigned(10), UNSIGNED) == "IncompleteBody"
+    assert error_code(unsigned(12), UNSIGNED) == "IncompleteBody"
+    assert error_code(unsigned(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
 
 
 def test_extra_empty_line_after_unsigned_trailer_is_accepted():
@@ -209,11 +209,11 @@ def test_extra_empty_line_after_unsigned_trailer_is_accepted():
         decoder = unsigned()
         assert decode(decoder, body[:cut], body[cut:]) == b"hello world"
         assert decoder.trailers == {"x-amz-checksum-crc32": "DUoRhQ=="}
-    assert refusal(unsigned(), body + b"\r\n") == "IncompleteBody"
+    assert error_code(unsigned(), body + b"\r\n") == "IncompleteBody"
 
 
 def test_bytes_after_the_end_are_rejected():
-    assert refusal(unsigned(), UNSIGNED + b"x") == "IncompleteBody"
+    assert error_code(unsigned(), UNSIGNED + b"x") == "IncompleteBody"
 
 
 def test_an_empty_body_is_one_empty_chunk():

@@ -40,7 +40,7 @@ def shared(client, request):
     return name
 
 
-def ask(site, target, method="GET", origin=PAGE, names=""):
+def preflight(site, target, method="GET", origin=PAGE, names=""):
     """Send a CORS preflight request."""
     headers = {"Origin": origin, "Access-Control-Request-Method": method}
     if names:
@@ -114,7 +114,7 @@ def test_invalid_cors_document_is_rejected(rules, code, words):
 def test_oversized_cors_rules_are_rejected():
     rules = of_xml(rule_xml(origin="o" * 700) * 100)
     with pytest.raises(S3Error, match="32768 bytes"):
-        cors.kept(rules)
+        cors.encode_rules(rules)
 
 
 # -- Rule matching --------------------------------------------------------------------------------
@@ -133,13 +133,13 @@ def test_oversized_cors_rules_are_rejected():
     ],
 )
 def test_origin_wildcard_matches_any_text(pattern, origin, fits):
-    assert Rule((pattern,), ("GET",)).fits(CorsRequest(origin, "GET")) is fits
+    assert Rule((pattern,), ("GET",)).allows_request(CorsRequest(origin, "GET")) is fits
 
 
 def test_all_requested_headers_must_be_allowed_ignoring_case():
     rule = Rule(("*",), ("PUT",), headers=("Content-Type", "X-Amz-*"))
-    assert rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
-    assert not rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-token")))
+    assert rule.allows_request(CorsRequest(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
+    assert not rule.allows_request(CorsRequest(PAGE, "PUT", ("content-type", "x-token")))
 
 
 def test_preflight_with_too_many_headers_matches_no_rule():
@@ -172,7 +172,7 @@ def test_preflight_without_origin_or_method_is_bad_request(open_site, shared):
 def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
     rule = RULE | {"AllowedHeaders": ["*"], "ExposeHeaders": ["ETag"], "MaxAgeSeconds": 60}
     client.put_bucket_cors(Bucket=shared, CORSConfiguration={"CORSRules": [rule]})
-    response = ask(open_site, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
+    response = preflight(open_site, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
     assert (response.status, response.body) == (200, b"")
     cors_headers = {
         name: value for name, value in response.headers.items() if "access-control" in name
@@ -197,7 +197,7 @@ def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
     ],
 )
 def test_preflight_without_a_matching_rule_is_rejected(open_site, shared, question):
-    response = ask(open_site, f"/{shared}/k", **question)
+    response = preflight(open_site, f"/{shared}/k", **question)
     assert (response.status, response.code) == (403, "AccessForbidden")
     assert "This CORS request is not allowed" in response.field("Message")
     assert response.field("Method") == question.get("method", "GET")
@@ -208,10 +208,10 @@ def test_preflight_without_a_matching_rule_is_rejected(open_site, shared, questi
 def test_preflight_does_not_reveal_whether_a_bucket_exists(site, open_site, client):
     client.create_bucket(Bucket="closed")
     for server, target in ((open_site, "/closed/k"), (site, "/nowhere/k")):
-        response = ask(server, target)
+        response = preflight(server, target)
         assert (response.status, response.code) == (403, "AccessForbidden")
         assert response.field("Message") == "CORSResponse: CORS is not enabled for this bucket."
-    assert ask(site, "/").field("Message") == "CORSResponse: Bucket not found"
+    assert preflight(site, "/").field("Message") == "CORSResponse: Bucket not found"
 
 
 # -- Ordinary requests ----------------------------------------------------------------------------
@@ -277,8 +277,8 @@ def test_cors_rules_restrict_presigned_urls(site, s3, bucket):
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     target = url.partition(site.host)[2]
-    assert ask(site, target, "PUT").headers["access-control-allow-origin"] == PAGE
-    assert ask(site, target, "PUT", "https://evil.example.org").status == 403
+    assert preflight(site, target, "PUT").headers["access-control-allow-origin"] == PAGE
+    assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
 
 
 def test_console_uploads_bypass_cors_rules(site, s3, bucket):
@@ -300,10 +300,10 @@ def test_console_uploads_bypass_cors_rules(site, s3, bucket):
         return url.partition(site.host)[2]
 
     target = target_for({FOR_ORIGIN: console})
-    assert ask(site, target, "PUT", console, "content-type").status == 204
+    assert preflight(site, target, "PUT", console, "content-type").status == 204
     headers = {"Origin": console, "Content-Length": "1"}
     sent = site.send(Wire("PUT", target, headers, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
-    assert ask(site, target, "PUT", "https://evil.example.org").status == 403
+    assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
     forged = f"{target_for({})}&{FOR_ORIGIN}=https%3A%2F%2Fconsole.example.org"
     assert site.send(Wire("PUT", forged, headers, b"x")).code == "SignatureDoesNotMatch"

@@ -33,7 +33,7 @@ def etag_of(body: bytes) -> str:
     return hashlib.md5(body).hexdigest()
 
 
-class Held:
+class PausingStore:
     """Store wrapper that blocks one call until released, like a hung proxy.
 
     With `space`, only calls for records in that namespace count.
@@ -72,7 +72,7 @@ class Upload:
         self.cloud, self.where = cloud, where(key)
         self.id = ""
 
-    async def ask(
+    async def request(
         self,
         handler: Handler,
         store: Any,
@@ -88,17 +88,19 @@ class Upload:
         return await handler(call)
 
     async def begin(self, store: Any) -> None:
-        response = await self.ask(multipart.create_upload, store)
+        response = await self.request(multipart.create_upload, store)
         self.id = parse(response.body, "InitiateMultipartUploadResult").value("UploadId") or ""
 
     async def part(self, store: Any, body: bytes = BODY, number: int = 1) -> None:
-        await self.ask(multipart.upload_part, store, {"partNumber": str(number)}, body)
+        await self.request(multipart.upload_part, store, {"partNumber": str(number)}, body)
 
     async def complete(self, store: Any, body: bytes = BODY) -> Response:
-        return await self.ask(complete.complete_upload, store, body=completion({1: etag_of(body)}))
+        return await self.request(
+            complete.complete_upload, store, body=completion({1: etag_of(body)})
+        )
 
     async def abort(self, store: Any) -> None:
-        await self.ask(multipart.abort_upload, store)
+        await self.request(multipart.abort_upload, store)
 
 
 async def begun(cloud: Cloud, key: str = "k") -> Upload:
@@ -109,7 +111,7 @@ async def begun(cloud: Cloud, key: str = "k") -> Upload:
     return upload
 
 
-def held(cloud: Cloud) -> int:
+def blob_count(cloud: Cloud) -> int:
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
 
@@ -134,7 +136,7 @@ def test_duplicate_part_cleanup_preserves_the_object() -> None:
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
-        slow = Held(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
+        slow = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
         late = asyncio.create_task(upload.part(slow))
         await slow.there.wait()
         await upload.complete(cloud.store)
@@ -145,7 +147,7 @@ def test_duplicate_part_cleanup_preserves_the_object() -> None:
         assert await records(cloud) == []
         await cloud.store.delete_object(where("k"))
         await asyncio.sleep(AFTER_S)
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
 
     on_cloud(work)
 
@@ -157,7 +159,7 @@ def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
         store = cloud.store_of(1)
-        hung = Held(store, verb, space=OBJECTS if verb == "_mutate" else "")
+        hung = PausingStore(store, verb, space=OBJECTS if verb == "_mutate" else "")
         if verb == "_mutate":
             hung.store = Mutating(store._mutate)  # type: ignore[assignment]
             store._mutate = hung._mutate  # type: ignore[method-assign]
@@ -166,7 +168,7 @@ def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
         await upload.complete(cloud.store)
         target = Upload(cloud, "final")
         source = {b"x-amz-copy-source": f"{C}/k".encode()}
-        await target.ask(copy.copy_object, cloud.store, headers=source)
+        await target.request(copy.copy_object, cloud.store, headers=source)
         await cloud.store.delete_object(where("k"))
         hung.go.set()
         await refused(late, "NoSuchUpload")
@@ -187,7 +189,7 @@ def test_interrupted_completion_can_be_resumed_much_later() -> None:
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
-        hung = Held(cloud.store_of(1), "compose_object")
+        hung = PausingStore(cloud.store_of(1), "compose_object")
         first = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()
         first.cancel()
@@ -214,14 +216,14 @@ def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
         upload = await begun(cloud)
         await upload.part(cloud.store, BODY[::-1], number=2)
         parts = completion({2: etag_of(BODY[::-1])})
-        hung = Held(cloud.store_of(1), "compose_object")
+        hung = PausingStore(cloud.store_of(1), "compose_object")
         late = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()
-        died = Held(cloud.store, "update_object")
-        second = asyncio.create_task(upload.ask(complete.complete_upload, died, body=parts))
+        died = PausingStore(cloud.store, "update_object")
+        second = asyncio.create_task(upload.request(complete.complete_upload, died, body=parts))
         await died.there.wait()
         second.cancel()
-        await upload.ask(complete.complete_upload, cloud.store, body=parts)
+        await upload.request(complete.complete_upload, cloud.store, body=parts)
         hung.go.set()
         await refused(late, "NoSuchUpload")
         await asyncio.sleep(AFTER_S)
@@ -236,7 +238,7 @@ def test_abort_cancels_a_hung_completion() -> None:
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
-        hung = Held(cloud.store_of(1), "compose_object")
+        hung = PausingStore(cloud.store_of(1), "compose_object")
         late = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()
         await upload.abort(cloud.store)
@@ -245,7 +247,7 @@ def test_abort_cancels_a_hung_completion() -> None:
         with pytest.raises(NotFound):
             await cloud.get("k")
         await asyncio.sleep(AFTER_S)
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
 
     on_cloud(work)
 
@@ -261,7 +263,7 @@ def test_part_order_follows_acknowledgements_not_clocks() -> None:
         await upload.begin(cloud.store)
         await upload.part(cloud.store_of(1), b"wrong" + BODY)
         await upload.part(cloud.store)
-        listed = await upload.ask(multipart_listing.list_parts, cloud.store)
+        listed = await upload.request(multipart_listing.list_parts, cloud.store)
         [part] = parse(listed.body, "ListPartsResult").all("Part")
         assert part.value("ETag") == f'"{etag_of(BODY)}"'
         await refused(upload.complete(cloud.store, b"wrong" + BODY), "InvalidPart")
@@ -277,7 +279,7 @@ def test_concurrent_parts_are_distinguished_by_etag() -> None:
     async def work(cloud: Cloud) -> None:
         upload = Upload(cloud)
         await upload.begin(cloud.store)
-        hung = Held(cloud.store_of(1), "put_object")
+        hung = PausingStore(cloud.store_of(1), "put_object")
         late = asyncio.create_task(upload.part(hung, b"old" + BODY))
         await hung.there.wait()
         await upload.part(cloud.store)
@@ -287,7 +289,7 @@ def test_concurrent_parts_are_distinguished_by_etag() -> None:
         assert await cloud.get("k") == BODY
         await asyncio.sleep(AFTER_S)
         assert await records(cloud) == []
-        assert held(cloud) == 3
+        assert blob_count(cloud) == 3
 
     on_cloud(work)
 
@@ -297,7 +299,7 @@ def test_deleting_a_bucket_deletes_its_uploads() -> None:
 
     async def work(cloud: Cloud) -> None:
         await begun(cloud)
-        hung = Held(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
+        hung = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
         late = asyncio.create_task((await begun(cloud)).part(hung))
         await hung.there.wait()
         await cloud.store.delete_container(A, C)
@@ -305,7 +307,7 @@ def test_deleting_a_bucket_deletes_its_uploads() -> None:
         hung.go.set()
         await asyncio.gather(late, return_exceptions=True)
         await asyncio.sleep(AFTER_S)
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
         assert await records(cloud) == []
 
     on_cloud(work)
@@ -322,11 +324,11 @@ def test_interrupted_bucket_purge_is_finished_by_the_expirer() -> None:
         other, links = cloud.store_of(1), cloud.cluster.proxies[1]._links
         assert links is not None
         await asyncio.sleep(700)
-        assert held(cloud) == 3
+        assert blob_count(cloud) == 3
         for target in links.targets:
             await expirer.expire_device(links, other, target, now_s(cloud))
         await asyncio.sleep(AFTER_S)
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
 
     on_cloud(work)
 
@@ -347,8 +349,8 @@ def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, rema
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
-        dying = Held(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
-        hung: Any = Held(dying, "put_object", space=PARTS)  # type: ignore[arg-type]
+        dying = PausingStore(cloud.store_of(1), "get_object", space=UPLOADS, turn=2)
+        hung: Any = PausingStore(dying, "put_object", space=PARTS)  # type: ignore[arg-type]
         late = cloud.as_proxy(1, lambda: upload.part(hung, BODY[1:]))
         await hung.there.wait()
         await upload.abort(cloud.store)
@@ -364,7 +366,7 @@ def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, rema
         await asyncio.sleep(names.PART_LOOK_S + 1)
         await expired(cloud)
         assert await records(cloud) == []
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
 
     on_cloud(work)
 
@@ -421,11 +423,11 @@ def test_self_copy_retains_ownership_of_its_blobs() -> None:
             b"x-amz-copy-source": f"{C}/k".encode(),
             b"x-amz-metadata-directive": b"REPLACE",
         }
-        await itself.ask(copy.copy_object, cloud.store, headers=headers)
+        await itself.request(copy.copy_object, cloud.store, headers=headers)
         await asyncio.sleep(AFTER_S)
         assert await cloud.get("k") == BODY
         await cloud.store.delete_object(where("k"))
         await asyncio.sleep(AFTER_S)
-        assert held(cloud) == 0
+        assert blob_count(cloud) == 0
 
     on_cloud(work)

@@ -18,7 +18,7 @@ from proxy.s3.lifecycle import (
     DAY_US,
     Rule,
     _date_us,
-    kept,
+    encode_rules,
     of_document,
     render,
     rules_of,
@@ -210,8 +210,8 @@ def test_expiration_covers_all_listing_pages(site, s3, bucket, monkeypatch) -> N
 
 def test_rule_is_stored_in_compact_json() -> None:
     simple_rule = Rule("a", enabled=True, days=3)
-    assert kept([simple_rule]) == '[{"id":"a","enabled":true,"days":3}]'
-    assert rules_of({"s3:lifecycle": kept([simple_rule])}) == (simple_rule,)
+    assert encode_rules([simple_rule]) == '[{"id":"a","enabled":true,"days":3}]'
+    assert rules_of({"s3:lifecycle": encode_rules([simple_rule])}) == (simple_rule,)
     assert b"<Filter></Filter>" in render([simple_rule])
 
 

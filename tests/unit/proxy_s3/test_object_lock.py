@@ -264,7 +264,7 @@ def test_retention_time_respects_time_zone_and_milliseconds():
         b"x-amz-object-lock-retain-until-date": b"2090-01-01T02:00:00.1234+02:00",
     }
     until = lock.of_headers(headers, NOW_US)["lock:until-us"]
-    assert lock.shown_time(until) == "2090-01-01T00:00:00.124Z"
+    assert lock.format_retain_until(until) == "2090-01-01T00:00:00.124Z"
 
 
 def test_symlink_cannot_be_locked(site, s3, bucket):

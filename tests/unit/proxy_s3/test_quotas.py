@@ -126,6 +126,6 @@ def test_containers_without_a_quota_are_not_counted():
     async def work():
         store = Uncounted(RealEnv().wall_us, POLICIES)
         await store.create_container("a", "c", policy=None, change={})
-        return await Quotas(store).room("a", "c", 5, now_us=1)
+        return await Quotas(store).remaining_bytes("a", "c", 5, now_us=1)
 
     assert asyncio.run(work()) is None

@@ -139,10 +139,10 @@ class Maker:
         return etree.tostring(root)
 
 
-def strangers(element, shape) -> list[str]:
+def unknown_elements(element, shape) -> list[str]:
     """Return the response elements that the service model does not define."""
     if shape.type_name == "list":
-        return [unknown for child in element for unknown in strangers(child, shape.member)]
+        return [unknown for child in element for unknown in unknown_elements(child, shape.member)]
     if shape.type_name != "structure":
         return [f"{element.tag} has children"] if len(element) else []
     shapes_by_tag = {}
@@ -156,7 +156,7 @@ def strangers(element, shape) -> list[str]:
     for child in element:
         tag = etree.QName(child).localname
         unknown += (
-            strangers(child, shapes_by_tag[tag])
+            unknown_elements(child, shapes_by_tag[tag])
             if tag in shapes_by_tag
             else [f"{shape.name}.{tag}"]
         )
@@ -225,7 +225,7 @@ def spoiling(client, name: str, spoil: Callable[[bytes], bytes]) -> Iterator[tup
             client.meta.events.unregister(event, use)
 
 
-def check_refusal(name: str, response: dict, *, built: bool) -> None:
+def check_error(name: str, response: dict, *, built: bool) -> None:
     """Assert that an error response has a documented status and code."""
     status = response["ResponseMetadata"]["HTTPStatusCode"]
     assert status < 500 or status == 501, response
@@ -251,7 +251,7 @@ def test_every_response_is_a_documented_one(lax, known, name):
             try:
                 method(**parameters)
             except ClientError as error:
-                check_refusal(name, error.response, built=built)
+                check_error(name, error.response, built=built)
                 continue
             except (BotoCoreError, ValueError, TypeError, AttributeError):
                 # Only a failure to build the request is acceptable here.
@@ -262,4 +262,4 @@ def test_every_response_is_a_documented_one(lax, known, name):
         if shape and not operation.has_streaming_output and answers[0].startswith(b"<"):
             payload = shape.serialization.get("payload")
             root = etree.fromstring(answers[0])
-            assert strangers(root, shape.members[payload] if payload else shape) == []
+            assert unknown_elements(root, shape.members[payload] if payload else shape) == []

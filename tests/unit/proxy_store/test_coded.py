@@ -17,7 +17,7 @@ from objectd import wire
 from ring.policy import Policy
 from store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
 from store.record import Extent
-from store.repair.agent import PassResult, one_pass
+from store.repair.agent import PassResult, run_repair_pass
 from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
 
@@ -54,12 +54,12 @@ async def write(cluster: LocalCluster, policy: Policy, size: int) -> Extent:
     extent = (await cluster.store.blobs.write(policy, OWNER, data_of(size))).extent
     numbers = layout_of(policy, size).pieces
     async with asyncio.timeout(10):
-        while len(held(cluster, extent, set(numbers))) < min(len(numbers), len(cluster.servers)):
+        while len(holders(cluster, extent, set(numbers))) < min(len(numbers), len(cluster.servers)):
             await asyncio.sleep(0.001)
     return extent
 
 
-def held(cluster: LocalCluster, extent: Extent, numbers: set[int]) -> list[int]:
+def holders(cluster: LocalCluster, extent: Extent, numbers: set[int]) -> list[int]:
     """Return the devices that hold one of these pieces of the stripe."""
     return [
         device
@@ -132,7 +132,7 @@ def test_short_stripes_are_stored_as_whole_copies(tmp_path: Path, shape: str) ->
         for size in (1, 9 * KIB, limit, limit + 1):
             extent = await write(cluster, policy, size)
             is_whole = size <= limit
-            assert len(held(cluster, extent, {WHOLE})) == (policy.parity + 1 if is_whole else 0)
+            assert len(holders(cluster, extent, {WHOLE})) == (policy.parity + 1 if is_whole else 0)
             before = reads(cluster)
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
             assert reads(cluster) - before == (1 if is_whole else policy.data)
@@ -209,7 +209,7 @@ async def until_repaired(cluster: LocalCluster) -> None:
     await asyncio.sleep(0.2)
     for _ in range(10):
         assert await cluster.cluster.wait_up(5)
-        done = await one_pass(cluster.cluster, cluster.store, Throttle(1e12))
+        done = await run_repair_pass(cluster.cluster, cluster.store, Throttle(1e12))
         if done == PassResult(0, 0, 0, complete=True):
             return
     raise AssertionError(f"not repaired: {done}")

@@ -226,7 +226,7 @@ def test_background_expirer_survives_node_failures() -> None:
     async def work(cloud: Cloud) -> None:
         links = cloud.cluster.proxies[0]._links
         assert links is not None
-        cloud.as_proxy(0, lambda: expirer.run_for_ever(links, cloud.store))
+        cloud.as_proxy(0, lambda: expirer.run_forever(links, cloud.store))
         for number in range(20):
             await put(cloud, f"o{number}", b"x", lives_s=10)
         cloud.kill(1)
@@ -252,7 +252,7 @@ def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -
         first, other = cloud.cluster.proxies
         links = first._links
         assert links is not None
-        cloud.as_proxy(0, lambda: expirer.run_for_ever(links, cloud.store))
+        cloud.as_proxy(0, lambda: expirer.run_forever(links, cloud.store))
         await asyncio.sleep(20)
         if from_the_start:
             first.kill()
@@ -261,7 +261,7 @@ def test_clock_that_is_ahead_expires_only_due_objects(*, from_the_start: bool) -
             wrong = first._links
             assert wrong is not None
             assert await wrong.wait_up(5)
-            cloud.as_proxy(0, lambda: expirer.run_for_ever(wrong, cloud.store))
+            cloud.as_proxy(0, lambda: expirer.run_forever(wrong, cloud.store))
         else:
             first.env.skew_us = day_us
         await asyncio.sleep(60)

@@ -138,4 +138,4 @@ def test_corrupt_bucket_lock_is_an_error() -> None:
 
 def test_only_lock_attributes_are_carried_over() -> None:
     lock_attributes = retention(COMPLIANCE, LATER_US) | ON_HOLD
-    assert object_lock.kept(lock_attributes | {"meta:colour": "blue"}) == lock_attributes
+    assert object_lock.lock_attributes(lock_attributes | {"meta:colour": "blue"}) == lock_attributes

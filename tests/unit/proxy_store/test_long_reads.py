@@ -18,7 +18,7 @@ BODY = bytes(2 * STRIPE_BYTES)
 DELAY_S = 5.0  # Reap delay of the simulated proxies.
 
 
-def held(cloud: Cloud) -> int:
+def piece_count(cloud: Cloud) -> int:
     """Count the pieces on all devices."""
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
@@ -51,10 +51,10 @@ def test_replaced_body_survives_while_it_is_being_read() -> None:
         await asyncio.sleep(0.1)
         await cloud.put("o", b"new")
         await asyncio.sleep(10 * DELAY_S)
-        assert held(cloud) == 6
+        assert piece_count(cloud) == 6
         assert await reading == BODY
         await asyncio.sleep(3 * DELAY_S)
-        assert (held(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
 
     on_cloud(work)
 
@@ -81,12 +81,12 @@ def test_reader_is_protected_after_the_overwriting_proxy_exits(told: bool) -> No
             for target in other._links.targets:
                 await expirer.expire_device(other._links, cloud.store_of(1), target, now_s(cloud))
             assert not (await other.sweep()).problem
-        assert held(cloud) == 6
+        assert piece_count(cloud) == 6
         assert await reading == BODY
         for _ in range(3):
             await asyncio.sleep(DELAY_S)
             await other.sweep()
-        assert held(cloud) == 0
+        assert piece_count(cloud) == 0
 
     on_cloud(work)
 
@@ -109,7 +109,7 @@ def test_flushed_deletes_wait_for_readers_individually() -> None:
             await asyncio.sleep(DELAY_S)
             for target in links.targets:
                 await expirer.expire_device(links, cloud.store_of(1), target, now_s(cloud))
-        assert held(cloud) == 6
+        assert piece_count(cloud) == 6
         assert await reading == BODY
 
     on_cloud(work)
@@ -127,7 +127,7 @@ def test_dead_reader_does_not_retain_a_body() -> None:
         cloud.cluster.proxies[1].kill()
         await asyncio.sleep(4 * DELAY_S)
         assert reading.cancelled()
-        assert (held(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
 
     on_cloud(work)
 
@@ -145,6 +145,6 @@ def test_unread_stream_retains_its_body_until_released() -> None:
         await asyncio.sleep(3 * DELAY_S)
         with pytest.raises((Corrupt, Unavailable)):
             await anext(aiter(cloud.store.read(stored)))
-        assert (held(cloud), await notes(cloud)) == (0, 0)
+        assert (piece_count(cloud), await notes(cloud)) == (0, 0)
 
     on_cloud(work)

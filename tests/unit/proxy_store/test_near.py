@@ -44,7 +44,7 @@ async def part(local: LocalCluster, stored_object: StoredObject, start: int, len
     )
 
 
-def asked(local: LocalCluster) -> int:
+def blob_read_count(local: LocalCluster) -> int:
     """Count the GET_BLOB calls that all devices have received."""
     return sum(server.calls.get(wire.GET_BLOB, 0) for server in local.servers.values())
 
@@ -55,7 +55,7 @@ def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
             stored_object = await stored(local)
-            before = asked(local)
+            before = blob_read_count(local)
             for start, length in (
                 (0, 1),
                 (65_535, 2),
@@ -66,7 +66,7 @@ def test_cached_local_pieces_are_read_without_an_rpc(tmp_path: Path) -> None:
                 assert (
                     await part(local, stored_object, start, length) == BODY[start : start + length]
                 )
-            assert asked(local) == before
+            assert blob_read_count(local) == before
 
     asyncio.run(work())
 
@@ -130,10 +130,10 @@ def test_direct_reads_survive_corruption_and_compaction(tmp_path: Path) -> None:
                 device = server.devices[number]
                 if device.log.active != 1:
                     await compact.compact_segment(device, 1)
-            before = asked(local)
+            before = blob_read_count(local)
             for _ in range(5):
                 assert await part(local, stored_object, 5, 100_000) == BODY[5:100_005]
-            assert before <= asked(local) <= before + 3
+            assert before <= blob_read_count(local) <= before + 3
             for path in tmp_path.glob("d*/log/*.seg"):
                 data = path.read_bytes()
                 at = data.find(BODY[:100])

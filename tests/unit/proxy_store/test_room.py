@@ -20,7 +20,7 @@ from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, where
 BODY = bytes(2 * STRIPE_BYTES)
 
 
-def held(cloud: Cloud) -> int:
+def piece_count(cloud: Cloud) -> int:
     """Count the pieces on all devices."""
     return sum(node.device().blob_count for node in cloud.cluster.nodes)
 
@@ -43,11 +43,11 @@ def test_deleted_bodies_are_reaped_early_when_a_device_is_full(full: bool) -> No
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         await store.delete_object(where("o"))
         await asyncio.sleep(HURRIED_S / 2)
-        assert held(cloud) == 6
+        assert piece_count(cloud) == 6
         await asyncio.sleep(2 * HURRIED_S)
-        assert held(cloud) == (0 if full else 6)
+        assert piece_count(cloud) == (0 if full else 6)
         await asyncio.sleep(DELAY_S)
-        assert held(cloud) == 0
+        assert piece_count(cloud) == 0
 
     on_cloud(work)
 
@@ -65,11 +65,11 @@ def test_early_reaping_still_waits_for_readers() -> None:
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
             await store.delete_object(where("o"))
             await asyncio.sleep(5 * HURRIED_S)
-            assert held(cloud) == 6
+            assert piece_count(cloud) == 6
             rest = [bytes(piece) async for piece in stream]
             assert bytes(first) + b"".join(rest) == BODY
         await asyncio.sleep(DELAY_S + HURRIED_S)
-        assert held(cloud) == 0
+        assert piece_count(cloud) == 0
 
     on_cloud(work)
 
@@ -85,10 +85,10 @@ def test_stopped_proxys_pending_deletes_are_also_reaped_early() -> None:
         await store.delete_object(where("o"))
         await store.reaper.flush(2.0)
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
-        running = asyncio.create_task(expirer.run_for_ever(links, other))
+        running = asyncio.create_task(expirer.run_forever(links, other))
         await asyncio.sleep(60)
         running.cancel()
-        assert held(cloud) == 0
+        assert piece_count(cloud) == 0
 
     on_cloud(work)
 

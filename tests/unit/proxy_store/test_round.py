@@ -186,7 +186,7 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
         )
         await quorum_round.end()
         assert done == [2]
-        quorum_round.tell_rest()
+        quorum_round.notify_rest()
         return links
 
     links = run(work)

@@ -13,7 +13,7 @@ from objectd.device import FULL_RESERVE_BYTES
 from store.record import Draft
 from store.sweep import agent
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
-from tests.unit.proxy_store.test_room import BODY, held, patient_store
+from tests.unit.proxy_store.test_room import BODY, patient_store, piece_count
 
 PROMPT_S = 80
 SLOW_S = 200
@@ -24,7 +24,7 @@ async def garbage_collector(cloud: Cloud, *, is_low: bool = True) -> AsyncIterat
     if is_low:
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
     cluster = cloud.cluster.proxies[1]._links
-    task = asyncio.create_task(agent.run_for_ever(cluster, cluster.epoch.devices[0].node))
+    task = asyncio.create_task(agent.run_forever(cluster, cluster.epoch.devices[0].node))
     try:
         yield
     finally:
@@ -46,7 +46,7 @@ def test_deleting_a_renamed_object_frees_its_blobs_when_space_is_low(is_low: boo
             assert await cloud.get("renamed") == BODY
             await cloud.store.delete_object(where("renamed"))
             await asyncio.sleep(PROMPT_S)
-            assert held(cloud) == (0 if is_low else 6)
+            assert piece_count(cloud) == (0 if is_low else 6)
 
     on_cloud(scenario)
 
@@ -83,6 +83,6 @@ def test_a_download_outlives_the_deletion_of_a_shared_object(start_s: int) -> No
                 await asyncio.sleep(SLOW_S)
                 assert b"".join([bytes(piece) async for piece in stream]) == BODY
             await asyncio.sleep(PROMPT_S)
-            assert held(cloud) == 0
+            assert piece_count(cloud) == 0
 
     on_cloud(scenario)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from core.ballot import make_ballot
+from core.ballot import pack_ballot
 from core.errors import UnknownOutcome
 from core.rpc.frame import Frame
 from objectd import wire
@@ -21,7 +21,7 @@ from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
+from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
 BODY = bytes(range(256)) * 80
@@ -65,7 +65,7 @@ async def orphan(cluster: LocalCluster, count: int) -> None:
 def run(root: Path, scenario) -> None:
     async def body() -> None:
         async with LocalCluster(root) as cluster:
-            await make_containers(cluster)
+            await create_containers(cluster)
             await scenario(cluster)
 
     asyncio.run(body())
@@ -226,7 +226,7 @@ class Rounds:
         self._now = cluster.env.wall_us()
 
     def ballot(self, number: int) -> bytes:
-        return make_ballot(0, self._now + number, 7, self._config)
+        return pack_ballot(0, self._now + number, 7, self._config)
 
     async def prepare(self, target: Target, number: int) -> wire.ReplicaState:
         call = wire.Prepare(self.range_id, b"name", self.ballot(number), wire.WANT_ALL)

@@ -16,14 +16,14 @@ from store.registers import _Attempt
 from store.repair.throttle import Throttle
 from store.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
+from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
 FUTURE_US = -60_000_000  # A negative age also selects new tombstones.
 NAMES = [f"o{number}" for number in range(20)]
 
 
-def held(cluster: LocalCluster) -> int:
+def tombstone_count(cluster: LocalCluster) -> int:
     """Count the tombstones on all devices."""
     count = 0
     for number, server in cluster.servers.items():
@@ -52,7 +52,7 @@ async def sweep(cluster: LocalCluster, older_than_us: int = FUTURE_US) -> Reclai
 def run(root: Path, scenario) -> None:
     async def body() -> None:
         async with LocalCluster(root) as cluster:
-            await make_containers(cluster)
+            await create_containers(cluster)
             await scenario(cluster)
 
     asyncio.run(body())
@@ -65,14 +65,14 @@ def test_old_tombstones_are_reclaimed_and_names_are_reusable(tmp_path: Path) -> 
         await fill(cluster)
         await repair(cluster)
         assert await sweep(cluster, 3_600_000_000) == Reclaimed(0, complete=True)
-        assert held(cluster) == 45
+        assert tombstone_count(cluster) == 45
         assert await sweep(cluster) == Reclaimed(15, complete=True)
-        assert held(cluster) == 0
+        assert tombstone_count(cluster) == 0
         for number in range(4):
             await cluster.stop(number)
             await cluster.start(number)
         assert await cluster.cluster.wait_up(5)
-        assert held(cluster) == 0
+        assert tombstone_count(cluster) == 0
         info = await cluster.store.count_container(ACCOUNT, "plain")
         assert info.object_count == 5
         with pytest.raises(NotFound):
@@ -95,12 +95,12 @@ def test_unavailable_or_lagging_replica_blocks_reclamation(tmp_path: Path) -> No
         await cluster.stop(away)
         await fill(cluster)
         assert await sweep(cluster) == Reclaimed(0, complete=False)
-        assert held(cluster) == 30
+        assert tombstone_count(cluster) == 30
         await cluster.start(away)
         assert await cluster.cluster.wait_up(5)
         await repair(cluster)
         assert (await sweep(cluster)).names == 15
-        assert held(cluster) == 0
+        assert tombstone_count(cluster) == 0
 
     run(tmp_path, scenario)
 
@@ -137,10 +137,10 @@ def test_request_outcome_is_unknown_below_the_tombstone_floor(tmp_path: Path) ->
         registers = cluster.store.registers
         parent = envelopes.raised(envelopes.EMPTY, floor)
         with pytest.raises(UnknownOutcome):
-            registers._own_outcome(parent, attempt)
+            registers._already_applied(parent, attempt)
         child = envelopes.descend(parent, EVERYTHING, b"\xc0")
         with pytest.raises(UnknownOutcome):
-            registers._own_outcome(child, attempt)
+            registers._already_applied(child, attempt)
         assert clock_of(floor) > 0
 
     run(tmp_path, scenario)

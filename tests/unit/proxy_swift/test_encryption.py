@@ -10,7 +10,7 @@ import json
 
 import pytest
 
-from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, kept
+from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, KMS, Method
 from proxy.encryption.store import EncryptedStore, SseParameters
 from proxy.swift.app import SwiftFront
@@ -37,7 +37,7 @@ def site():
 def box(swift, site, request):
     """Create a container `c` with default encryption."""
     assert swift("PUT", "c").status == 201
-    change = {ATTRIBUTE: kept(BucketEncryption(request.param))}
+    change = {ATTRIBUTE: encode_default(BucketEncryption(request.param))}
     site.run(site.store.update_container(swift.account, "c", change))
     return swift
 

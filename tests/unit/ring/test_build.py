@@ -22,7 +22,7 @@ def with_devices(draft: Draft, *devices: Device) -> Draft:
 
 
 def least_moves(before: Epoch, after: Epoch, width: int) -> int:
-    had, has = rings.held(before, width), rings.held(after, width)
+    had, has = rings.partition_counts(before, width), rings.partition_counts(after, width)
     return sum(max(0, count - had[device_id]) for device_id, count in has.items())
 
 
@@ -68,7 +68,7 @@ def test_removed_device_is_the_only_move_source() -> None:
     epoch = build(draft, None).epoch
     change = build(draft.without_device(7), epoch)
     assert {move.source for move in change.moves} == {7}
-    assert len(change.moves) == rings.held(epoch, 3)[7]
+    assert len(change.moves) == rings.partition_counts(epoch, 3)[7]
     assert change.epoch.device(7).weight == 0
     last = build(draft.without_device(7), change.epoch)
     assert not last.moves
@@ -141,7 +141,7 @@ def test_weight_zero_empties_a_device_but_keeps_it_listed() -> None:
     draft = rings.draft(rings.devices(4, 4, 4), part_power=10)
     epoch = build(draft, None).epoch
     change = build(draft.with_weight(7, 0), epoch)
-    assert rings.held(change.epoch, 3)[7] == 0
+    assert rings.partition_counts(change.epoch, 3)[7] == 0
     assert change.epoch.device(7).weight == 0
     assert {move.source for move in change.moves} == {7}
 

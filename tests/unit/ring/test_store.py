@@ -142,7 +142,7 @@ def test_restored_directory_drops_stale_draft_and_goal(tmp_path: Path) -> None:
     store.publish(last)
     copy = RingStore(tmp_path / "copy")
     assert copy.goal() is not None
-    copy.keep(last)  # A device has supplied the newer ring.
+    copy.store(last)  # A device has supplied the newer ring.
     assert copy.goal() is None
     assert copy.draft() == store.draft()
     copy.write_draft(DRAFT)

@@ -24,4 +24,4 @@ def test_device_values_sum_per_domain() -> None:
     assert tree.gather(0, [1, 10, 100, 1000]) == [111, 1000]
     assert tree.gather(1, [1, 10, 100, 1000]) == [10, 101, 1000]
     assert tree.children(3) == [[0], [1, 2], [3]]
-    assert (tree.device_count, tree.place_count(1)) == (4, 3)
+    assert (tree.device_count, tree.domain_count(1)) == (4, 3)

@@ -23,7 +23,7 @@ def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Orchestrat
 
 @pytest.fixture
 def site(shared_site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
-    shared_site.pass_time(60)  # Advance the clock regardless of when the last test ran.
+    shared_site.advance_clock(60)  # Advance the clock regardless of when the last test ran.
     yield shared_site
     shared_site.clear()
 

@@ -81,9 +81,9 @@ def test_check_finds_deleted_resource_and_update_recreates_it(
     assert act(site, "check") == "CHECK_COMPLETE"
     before = site.resources()
     site.call("DELETE", f"/volumes/{before['disk']['physical_resource_id']}", prefix="/volume/v3")
-    site.settle()
+    site.run_until_idle()
     assert act(site, "check") == "CHECK_FAILED"
-    assert "resources.disk" in site.seen_stack()["stack_status_reason"]
+    assert "resources.disk" in site.show_stack()["stack_status_reason"]
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
     after = site.resources()
     same = [

@@ -8,7 +8,12 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness, ask, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    call_service,
+    resource,
+    template_of,
+)
 
 HOME, ADMIN = PROJECTS["demo"], "demo:admin"
 PEOPLE = {
@@ -37,21 +42,24 @@ def test_project_user_and_group_are_created_updated_and_deleted(
     site = identity
     stack = site.make(template_of(**PEOPLE), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    ada = ask(site, "GET", "/identity/v3/users?name=ada")["users"][0]
-    team = ask(site, "GET", "/identity/v3/projects?name=team")["projects"][0]
-    staff = ask(site, "GET", "/identity/v3/groups?name=staff")["groups"][0]
+    ada = call_service(site, "GET", "/identity/v3/users?name=ada")["users"][0]
+    team = call_service(site, "GET", "/identity/v3/projects?name=team")["projects"][0]
+    staff = call_service(site, "GET", "/identity/v3/groups?name=staff")["groups"][0]
     assert ada["default_project_id"] == team["id"]
 
     def role_names(holder: dict[str, str], noun: str) -> list[str]:
         path = f"/identity/v3/role_assignments?{noun}.id={holder['id']}&include_names"
         return [
-            assignment["role"]["name"] for assignment in ask(site, "GET", path)["role_assignments"]
+            assignment["role"]["name"]
+            for assignment in call_service(site, "GET", path)["role_assignments"]
         ]
 
     def members() -> list[str]:
         return [
             user["name"]
-            for user in ask(site, "GET", f"/identity/v3/groups/{staff['id']}/users")["users"]
+            for user in call_service(site, "GET", f"/identity/v3/groups/{staff['id']}/users")[
+                "users"
+            ]
         ]
 
     assert (role_names(ada, "user"), role_names(staff, "group"), members()) == (
@@ -65,11 +73,14 @@ def test_project_user_and_group_are_created_updated_and_deleted(
     del less["more"]
     stack = site.change(template_of(**less), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    assert ask(site, "GET", f"/identity/v3/users/{ada['id']}")["user"]["email"] == "ada@example.org"
+    assert (
+        call_service(site, "GET", f"/identity/v3/users/{ada['id']}")["user"]["email"]
+        == "ada@example.org"
+    )
     assert (role_names(ada, "user"), role_names(staff, "group"), members()) == (["reader"], [], [])
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
     for path in (f"users/{ada['id']}", f"projects/{team['id']}", f"groups/{staff['id']}"):
-        assert ask(site, "GET", f"/identity/v3/{path}") == 404
+        assert call_service(site, "GET", f"/identity/v3/{path}") == 404
 
 
 def test_member_cannot_create_users(identity: OrchestrationHarness) -> None:
@@ -79,7 +90,7 @@ def test_member_cannot_create_users(identity: OrchestrationHarness) -> None:
     stack = site.make(template_of(**user))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "only an administrator" in stack["stack_status_reason"]
-    assert ask(site, "GET", "/identity/v3/users?name=ada")["users"] == []
+    assert call_service(site, "GET", "/identity/v3/users?name=ada")["users"] == []
 
     site.make(template_of(**user), name="two", who=ADMIN)
     mallory = {"ada": resource("OS::Keystone::User", name="ada", password="secret-of-mallory")}
@@ -87,7 +98,7 @@ def test_member_cannot_create_users(identity: OrchestrationHarness) -> None:
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert "only an administrator" in stack["stack_status_reason"]
     assert site.delete("two", who="demo") == "DELETE_FAILED"
-    assert len(ask(site, "GET", "/identity/v3/users?name=ada")["users"]) == 1
+    assert len(call_service(site, "GET", "/identity/v3/users?name=ada")["users"]) == 1
     assert site.delete("two", who=ADMIN) == "DELETE_COMPLETE"
 
 
@@ -120,9 +131,11 @@ def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarne
     stack = site.make(template_of(**definitions), who=ADMIN)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     physical_ids = {name: row["physical_resource_id"] for name, row in site.resources().items()}
-    hidden = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['hidden']}/os-flavor-access")
+    hidden = call_service(
+        site, "GET", f"/compute/v2.1/flavors/{physical_ids['hidden']}/os-flavor-access"
+    )
     assert [access["tenant_id"] for access in hidden["flavor_access"]] == [HOME]
-    assert ask(site, "GET", f"/network/v2.0/networks/{physical_ids['out']}")["network"][
+    assert call_service(site, "GET", f"/network/v2.0/networks/{physical_ids['out']}")["network"][
         "router:external"
     ]
     definitions["small"] = resource("OS::Nova::Flavor", ram=64, vcpus=1, extra_specs={"hw:b": "2"})
@@ -130,13 +143,15 @@ def test_flavors_provider_networks_and_volume_types(identity: OrchestrationHarne
     definitions["seal"]["properties"]["key_size"] = 256
     stack = site.change(template_of(**definitions), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    specs = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['small']}/os-extra_specs")
+    specs = call_service(
+        site, "GET", f"/compute/v2.1/flavors/{physical_ids['small']}/os-extra_specs"
+    )
     assert specs == {"extra_specs": {"hw:b": "2"}}
     kind = f"/volume/v3/types/{physical_ids['kind']}"
-    assert ask(site, "GET", kind)["volume_type"]["extra_specs"] == {"b": "3"}
-    assert ask(site, "GET", f"{kind}/encryption")["key_size"] == 256
+    assert call_service(site, "GET", kind)["volume_type"]["extra_specs"] == {"b": "3"}
+    assert call_service(site, "GET", f"{kind}/encryption")["key_size"] == 256
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert ask(site, "GET", kind) == 404
+    assert call_service(site, "GET", kind) == 404
 
 
 def test_admin_stack_can_change_admin_only_properties(
@@ -156,7 +171,9 @@ def test_admin_stack_can_change_admin_only_properties(
     assert site.make(template(macs[0]), "two", ADMIN)["stack_status"] == "CREATE_COMPLETE"
     assert site.change(template(macs[1]), "two", ADMIN)["stack_status"] == "UPDATE_COMPLETE"
     port = site.resources("two")["port"]["physical_resource_id"]
-    assert ask(site, "GET", f"/network/v2.0/ports/{port}")["port"]["mac_address"] == macs[1]
+    assert (
+        call_service(site, "GET", f"/network/v2.0/ports/{port}")["port"]["mac_address"] == macs[1]
+    )
 
 
 def test_shared_and_external_networks_require_an_administrator(
@@ -195,7 +212,7 @@ def test_quota_resources_set_project_quotas(identity: OrchestrationHarness) -> N
         return template_of(team=PEOPLE["team"], **quotas)
 
     def current_limits(team: str, *limits: str) -> list[int]:
-        responses = [ask(site, "GET", path.format(team)) for path in paths.values()]
+        responses = [call_service(site, "GET", path.format(team)) for path in paths.values()]
         return [
             next(iter(response.values()))[limit]
             for response, limit in zip(responses, limits, strict=True)
@@ -234,10 +251,10 @@ def test_regions_services_and_endpoints_are_managed(identity: OrchestrationHarne
     assert site.told() == {"region": "oslo"}
     stack = site.change(template("http://tea.test/v2"), who=ADMIN)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    (endpoint,) = ask(site, "GET", "/identity/v3/endpoints?region_id=oslo")["endpoints"]
+    (endpoint,) = call_service(site, "GET", "/identity/v3/endpoints?region_id=oslo")["endpoints"]
     assert (endpoint["url"], endpoint["interface"]) == ("http://tea.test/v2", "internal")
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert ask(site, "GET", "/identity/v3/regions/north") == 404
+    assert call_service(site, "GET", "/identity/v3/regions/north") == 404
 
 
 def test_aggregate_follows_template_hosts_and_metadata(identity: OrchestrationHarness) -> None:
@@ -249,7 +266,7 @@ def test_aggregate_follows_template_hosts_and_metadata(identity: OrchestrationHa
         return template_of(fast=resource("OS::Nova::HostAggregate", **properties))
 
     def hosts_and_metadata() -> tuple[list[str], dict[str, str]]:
-        (aggregate,) = ask(site, "GET", "/compute/v2.1/os-aggregates")["aggregates"]
+        (aggregate,) = call_service(site, "GET", "/compute/v2.1/os-aggregates")["aggregates"]
         return aggregate["hosts"], aggregate["metadata"]
 
     stack = site.make(template("host1", ssd=True), who=ADMIN)

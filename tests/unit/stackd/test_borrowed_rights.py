@@ -18,7 +18,7 @@ from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import ADMIN as ADMINS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     store_template,
@@ -40,10 +40,10 @@ def sleeping() -> dict[str, Any]:
 
 def is_there(site: OrchestrationHarness) -> bool:
     """Return True if the user "mallory" exists."""
-    return bool(ask(site, "GET", "/identity/v3/users?name=mallory")["users"])
+    return bool(call_service(site, "GET", "/identity/v3/users?name=mallory")["users"])
 
 
-def as_one(
+def request_as_user(
     site: OrchestrationHarness, user_id: str, method: str, path: str, body: Any = None, *roles: str
 ) -> int:
     """Send a request as a member with extra `roles`, and return the status."""
@@ -97,7 +97,7 @@ def test_cloudformation_api_does_not_elevate_member_input(
         url = "http://cloud.test:8080/demo-box/t"
         site.aws("UpdateStack", ADMIN, StackName="one", TemplateURL=url, Parameters=[wakes])
         for path in ("/demo-box/t", "/demo-box"):
-            site.run(site.objects.ask(HOME, "DELETE", path))
+            site.run(site.objects.call_as_member(HOME, "DELETE", path))
     assert FIRM in site.made()["stack_status_reason"]
     assert not is_there(site)
 
@@ -156,7 +156,7 @@ def test_rollback_needs_admin_author_and_admin_requester(identity: Orchestration
     for way, gone, is_back in (("fails", "", True), ("fails", first, False), ("cancel", "", False)):
         site.make(template_of(ghost=MALLORY), who=ADMIN)
         ghost = site.resources()["ghost"]["physical_resource_id"]
-        ask(site, "DELETE", f"/identity/v3/users/{ghost}")
+        call_service(site, "DELETE", f"/identity/v3/users/{ghost}")
         mark = f"{site.path()}/resources/ghost", {"mark_unhealthy": True}
         # Marking it would cause a replacement.
         assert site.stack("PATCH", *mark).status == 403
@@ -166,7 +166,7 @@ def test_rollback_needs_admin_author_and_admin_requester(identity: Orchestration
             "template": template_of(one=for_test(fail=way == "fails", wait_secs=60))
         }
         body |= {"disable_rollback": False}
-        assert as_one(site, second, "PUT", site.path(), body, "admin") == 202
+        assert request_as_user(site, second, "PUT", site.path(), body, "admin") == 202
         site.look()
         if way == "cancel":
             cancel_body = {"cancel_update": None}
@@ -182,7 +182,7 @@ def test_credential_without_admin_role_deletes_as_a_member(identity: Orchestrati
     """The credential's user is an administrator of the project."""
     site = identity
     site.make(template_of(ghost=MALLORY), who=ADMIN)
-    assert as_one(site, site.row()["user_id"], "DELETE", site.path()) == 204
+    assert request_as_user(site, site.row()["user_id"], "DELETE", site.path()) == 204
     assert site.made()["stack_status"] == "DELETE_FAILED"
     assert is_there(site)
 
@@ -194,8 +194,8 @@ def test_template_from_object_store_has_no_admin_rights(identity: OrchestrationH
     properties = {"TemplateURL": "http://cloud.test:8080/demo-box/t"}
     site.make(template_of(inner=resource("AWS::CloudFormation::Stack", **properties)), who=ADMIN)
     for path in ("/demo-box/t", "/demo-box"):
-        site.run(site.objects.ask(HOME, "DELETE", path))
-    assert FIRM in site.seen_stack()["stack_status_reason"]
+        site.run(site.objects.call_as_member(HOME, "DELETE", path))
+    assert FIRM in site.show_stack()["stack_status_reason"]
     assert not is_there(site)
 
 
@@ -210,7 +210,7 @@ def test_member_cannot_change_deletion_policy_of_admin_resource(
     assert changed["stack_status"] == "UPDATE_COMPLETE"
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
     assert is_there(site)
-    ask(site, "DELETE", f"/identity/v3/users/{ghost}")
+    call_service(site, "DELETE", f"/identity/v3/users/{ghost}")
 
 
 def test_member_check_or_delete_does_not_break_admin_resource(

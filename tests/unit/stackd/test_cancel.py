@@ -25,7 +25,7 @@ WAYS = ("cancel_update", "cancel_without_rollback")
 OTHER: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
 
 
-def ask(site: OrchestrationHarness, action: str) -> None:
+def start_action(site: OrchestrationHarness, action: str) -> None:
     """Start an action without waiting for it to finish."""
     if action == "delete":
         reply = site.stack("DELETE", site.path())
@@ -39,8 +39,8 @@ def ask(site: OrchestrationHarness, action: str) -> None:
 def stop(site: OrchestrationHarness, action: str, how: str = WAYS[0]) -> None:
     """Cancel an action, and assert that it failed with no nested stack in progress."""
     site.look()
-    ask(site, how)
-    assert site.seen_stack()["stack_status"] == f"{action.upper()}_FAILED"
+    start_action(site, how)
+    assert site.show_stack()["stack_status"] == f"{action.upper()}_FAILED"
     assert site.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
 
 
@@ -59,12 +59,12 @@ def test_cancelled_action_leaves_resources_healthy(
     template = template_of(outer=waits, it=around(inner=waits, after=for_test("inner")))
     site.make(template)
     before = all_in(site, "physical_resource_id")
-    ask(site, action)
+    start_action(site, action)
     stop(site, action, WAYS[len(then) % 2])
     if then == "update":
         site.change(template)
     else:
-        ask(site, then)
+        start_action(site, then)
     assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
     if then != "delete":
         assert all_in(site, "physical_resource_id") == before
@@ -78,7 +78,7 @@ def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarn
     contents = _write(site, "used")
     site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
     assert act(site, "check") == "CHECK_COMPLETE"
-    ask(site, "check")
+    start_action(site, "check")
     stop(site, "check")
     assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", contents)
 
@@ -88,12 +88,12 @@ def test_next_action_waits_for_operation_still_running_in_service(
     site: OrchestrationHarness, action: str
 ) -> None:
     site.make(template_of(server=SERVER, disk=DISK))
-    ask(site, action)
+    start_action(site, action)
     stop(site, action)
     then = "resume" if action == "suspend" else action
-    ask(site, then)
+    start_action(site, then)
     assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
-    site.settle()
+    site.run_until_idle()
     assert site.status(server_of(site)[0]) == "ACTIVE"
 
 
@@ -104,7 +104,7 @@ def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
     template = test_deployments.template(actions=["CREATE", "SUSPEND"])
     test_deployments.begun(site, template).answer(result="a")
     site.finish()
-    ask(site, "suspend")
+    start_action(site, "suspend")
     stop(site, "suspend")
     status = site.change(template)["stack_status"] if then == "update" else act(site, then)
     assert status == f"{then.upper()}_COMPLETE"
@@ -116,9 +116,9 @@ def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, 
     template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
     site.make(template)
     contents = _write(site, "used")
-    ask(site, "delete")
+    start_action(site, "delete")
     stop(site, "delete")
-    site.pass_time(10)
+    site.advance_clock(10)
     site.finish()
     if then == "update":
         assert "Error" in site.aws("UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER))
@@ -150,7 +150,7 @@ def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_wi
     site.make(template)
     contents, disks = _write(site, "used"), _disks(site)
     abandon_data = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
-    site.pass_time(1)
+    site.advance_clock(1)
     site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
     assert cancel(site, "cancel_update") == "ADOPT_FAILED"
     assert act(site, "check") == "CHECK_FAILED"
@@ -164,9 +164,9 @@ def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> N
     template = template_of(it=around(waits=slow(5, action="delete")))
     site.make(template)
     inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
-    ask(site, "delete")
+    start_action(site, "delete")
     site.look()
-    site.pass_time(10)
+    site.advance_clock(10)
     while (row := site.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
         site.run(ConvergePass(site.stackd, row).at_all())
     assert cancel(site, "cancel_update") == "DELETE_FAILED"
@@ -182,10 +182,10 @@ def test_volume_whose_deletion_was_rejected_is_kept(
     response = site.call(
         "POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3"
     )
-    site.settle()
+    site.run_until_idle()
     assert site.delete() == "DELETE_FAILED"
     site.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
-    site.settle()
+    site.run_until_idle()
     status = site.change(version(0, is_within))["stack_status"]
     assert (status, _words(site)) == ("UPDATE_COMPLETE", contents)
 
@@ -205,6 +205,6 @@ def test_resource_deleted_after_failed_update_is_recreated(site: OrchestrationHa
     too_large = template_of(disk=resource(DISK["type"], size=100_000))
     assert site.change(too_large)["stack_status"] == "UPDATE_FAILED"
     assert site.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
-    site.settle()
+    site.run_until_idle()
     assert site.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
     assert _disks(site) - {disk}

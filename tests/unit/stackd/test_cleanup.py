@@ -72,7 +72,7 @@ def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: OrchestrationHa
     (volume_id,) = volumes_of(site)
     body = {"snapshot": {"volume_id": volume_id}}
     snapshot = site.call("POST", "/snapshots", body, prefix="/volume/v3").body["snapshot"]
-    site.settle()
+    site.run_until_idle()
     stack = site.change(template_of(it=around()))
     site.call("DELETE", f"/snapshots/{snapshot['id']}", prefix="/volume/v3")
     assert stack["stack_status"] == "UPDATE_FAILED"

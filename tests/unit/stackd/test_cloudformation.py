@@ -397,7 +397,7 @@ def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None
     for action in LISTS:
         response = site.aws(action, who="other")
         assert not any(response.get(name) for name in ("Exports", "Stacks", "StackSummaries"))
-    assert site.seen_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert site.show_stack()["stack_status"] == "CREATE_COMPLETE"
     secret = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
     site.aws("CreateStack", StackName="two", TemplateBody=simple(secret))
     for caller, is_told in (("demo", True), ("demo:reader", False)):
@@ -495,7 +495,7 @@ def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) ->
     assert site.resources()["Inner"]["physical_resource_id"] == before
     assert "there is no object" in site.make(outer("third"), "two")["stack_status_reason"]
     for path in (*(f"/demo-box/{name}" for name in names), "/demo-box"):
-        site.run(site.objects.ask(PROJECTS["demo"], "DELETE", path))
+        site.run(site.objects.call_as_member(PROJECTS["demo"], "DELETE", path))
 
 
 def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
@@ -518,5 +518,5 @@ def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarnes
         refused = site.aws("ValidateTemplate", TemplateURL=url)
         assert refused["Error"]["Code"] == "ValidationError", url
     for project, name in (("demo", "demo-box"), ("other", "other-box")):
-        site.run(site.objects.ask(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml"))
-        site.run(site.objects.ask(PROJECTS[project], "DELETE", f"/{name}"))
+        site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml"))
+        site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}"))

@@ -15,10 +15,10 @@ DEMO = PROJECTS["demo"]
 KIND = "OS::Swift::Container"
 
 
-def held(
+def object_request(
     site: OrchestrationHarness, path: str, method: str = "GET", **headers: str
 ) -> tuple[int, dict[str, str]]:
-    reply = site.run(site.objects.ask(DEMO, method, path, **headers))
+    reply = site.run(site.objects.call_as_member(DEMO, method, path, **headers))
     return reply.status, reply.headers
 
 
@@ -28,28 +28,28 @@ def test_container_is_created_updated_and_deleted(site: OrchestrationHarness) ->
     stack = site.make(template_of({"url": root}, box=resource(KIND, name="box", **properties)))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack
     assert site.told() == {"url": f"http://cloud.test:8080/v1/AUTH_{DEMO}/box"}
-    status, headers = held(site, "/box", "HEAD")
+    status, headers = object_request(site, "/box", "HEAD")
     assert (status, headers["x-container-read"]) == (204, ".r:*")
     assert headers["x-container-meta-size"] == "1"
 
     less = template_of(box=resource(KIND, name="box", **{"X-Container-Meta": {"Size": 2}}))
     assert site.change(less)["stack_status"] == "UPDATE_COMPLETE"
-    _, headers = held(site, "/box", "HEAD")
+    _, headers = object_request(site, "/box", "HEAD")
     assert headers["x-container-meta-size"] == "2"
     assert {"x-container-read", "x-container-meta-colour"}.isdisjoint(headers)
 
     assert site.delete() == "DELETE_COMPLETE"
-    assert held(site, "/box")[0] == 404
+    assert object_request(site, "/box")[0] == 404
 
 
 def test_existing_container_is_neither_adopted_nor_deleted(site: OrchestrationHarness) -> None:
-    held(site, "/mine", "PUT", X_Container_Meta_Of="me")
+    object_request(site, "/mine", "PUT", X_Container_Meta_Of="me")
     stack = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "there is a container mine already" in stack["stack_status_reason"]
     assert site.delete() == "DELETE_COMPLETE"
-    assert held(site, "/mine", "HEAD")[1]["x-container-meta-of"] == "me"
-    assert held(site, "/mine", "DELETE")[0] == 204
+    assert object_request(site, "/mine", "HEAD")[1]["x-container-meta-of"] == "me"
+    assert object_request(site, "/mine", "DELETE")[0] == 204
 
 
 def test_concurrently_created_container_is_left_unchanged(
@@ -62,7 +62,7 @@ def test_concurrently_created_container_is_left_unchanged(
         if method == "PUT":
             monkeypatch.undo()
             assert (
-                await site.objects.ask(DEMO, "PUT", "/fast", X_Container_Read="a:b")
+                await site.objects.call_as_member(DEMO, "PUT", "/fast", X_Container_Read="a:b")
             ).status == 201
         return await real_call(method, path, body, **more)
 
@@ -71,11 +71,11 @@ def test_concurrently_created_container_is_left_unchanged(
     assert (
         site.make(template_of(box=resource(KIND, **properties)))["stack_status"] == "CREATE_FAILED"
     )
-    _, headers = held(site, "/fast", "HEAD")
+    _, headers = object_request(site, "/fast", "HEAD")
     assert headers["x-container-read"] == "a:b"
     assert not [name for name in headers if name.startswith("x-container-meta-")]
     assert site.delete() == "DELETE_COMPLETE"
-    assert held(site, "/fast", "DELETE")[0] == 204
+    assert object_request(site, "/fast", "DELETE")[0] == 204
 
 
 @pytest.mark.parametrize("purge", [False, True])
@@ -83,19 +83,19 @@ def test_objects_are_deleted_only_with_purge_on_delete(
     site: OrchestrationHarness, purge: bool
 ) -> None:
     site.make(template_of(box=resource(KIND, name="full", PurgeOnDelete=purge)))
-    assert held(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
+    assert object_request(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
     assert site.delete() == ("DELETE_COMPLETE" if purge else "DELETE_FAILED")
     if not purge:
         assert "holds objects" in site.resources()["box"]["resource_status_reason"]
-        assert held(site, "/full/a%0Ab%20%25", "DELETE")[0] == 204
+        assert object_request(site, "/full/a%0Ab%20%25", "DELETE")[0] == 204
         assert site.delete() == "DELETE_COMPLETE"
-    assert held(site, "/full")[0] == 404
+    assert object_request(site, "/full")[0] == 404
 
 
 def test_check_fails_for_externally_deleted_container(site: OrchestrationHarness) -> None:
     for kind in (KIND, "AWS::S3::Bucket"):
         site.make(template_of({"name": {"get_resource": "box"}}, box=resource(kind)))
-        held(site, f"/{site.told()['name']}", "DELETE")
+        object_request(site, f"/{site.told()['name']}", "DELETE")
         assert site.stack("POST", f"{site.path()}/actions", {"check": None}).status < 300
         assert site.made()["stack_status"] == "CHECK_FAILED"
         site.clear()
@@ -163,6 +163,6 @@ def test_adopting_a_container_requires_its_ownership_mark(site: OrchestrationHar
         body = {"stack_name": "two", "adopt_stack_data": json.dumps(data)}
         assert site.stack("POST", "/stacks", body).status == 201
         assert site.made("two")["stack_status"] == status
-        assert held(site, "/moved", "HEAD")[0] == 204
+        assert object_request(site, "/moved", "HEAD")[0] == 204
         assert site.delete("two") == "DELETE_COMPLETE"
-    assert held(site, "/moved", "HEAD")[0] == 404
+    assert object_request(site, "/moved", "HEAD")[0] == 404

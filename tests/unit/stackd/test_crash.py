@@ -43,7 +43,7 @@ def lives_through(site: OrchestrationHarness, step: int) -> bool:
     try:
         site.finish()
     except (Killed, BaseExceptionGroup):  # Several tasks are killed together.
-        site.begin_anew()
+        site.restart_workers()
         return False
     finally:
         site.steps.die_at = -1
@@ -64,7 +64,7 @@ def test_stack_operations_survive_crashes(site: OrchestrationHarness, first: int
         step = first
         while not lives_through(site, step):
             step += 3
-        assert site.seen_stack()["stack_status"] == f"{status}_COMPLETE"
+        assert site.show_stack()["stack_status"] == f"{status}_COMPLETE"
         more = 0 if word is None else 1
         assert counted(site) == (bare[0] + more, bare[1] + more)
 
@@ -99,6 +99,6 @@ def test_stack_of_200_resources_survives_random_crashes(
             deaths += 1
         site.finish()
         assert deaths
-        assert site.seen_stack()["stack_status"] == f"{action}_COMPLETE"
+        assert site.show_stack()["stack_status"] == f"{action}_COMPLETE"
         more = 0 if target_word is None else 5
         assert counted(site) == (bare[0] + more, bare[1] + more)

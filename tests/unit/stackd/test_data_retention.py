@@ -18,7 +18,7 @@ import pytest
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     slow,
@@ -133,12 +133,12 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
     for step in range(steps):
         is_last = step == steps - 1
         revision = generator.generate(with_faults=not is_last)
-        site.pass_time(1)
+        site.advance_clock(1)
         assert site.stack("PUT", site.path(), revision.body).status == 202
         outcome = "finish" if is_last else rng.choice(["finish", "supersede", *CANCELLATIONS])
         if outcome != "finish":
             for _ in range(rng.randint(0, 3)):
-                site.settle()
+                site.run_until_idle()
                 site.look()
             if outcome != "cancel_update" and revision.can_succeed_at_once:
                 model.allow_loss_except(revision)  # The cleanup may have begun.
@@ -147,7 +147,7 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
             if outcome in CANCELLATIONS:
                 assert site.stack("POST", f"{site.path()}/actions", {outcome: None}).status < 500
         stack = site.made()
-        site.settle()
+        site.run_until_idle()
         assert stack["stack_status"] == "UPDATE_COMPLETE" or not is_last, stack
         applied = generator.revisions[int(stack["description"])]
         if stack["stack_status"] == "ROLLBACK_COMPLETE":
@@ -166,9 +166,12 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
 def roomy_site(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
     """Return the harness without a volume quota. Failed updates accumulate retired volumes."""
     path = f"/volume/v3/os-quota-sets/{PROJECTS['demo']}"
-    assert ask(site, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"] == -1
+    assert (
+        call_service(site, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"]
+        == -1
+    )
     yield site
-    ask(site, "DELETE", path)
+    call_service(site, "DELETE", path)
 
 
 @pytest.mark.parametrize("seed", range(2))

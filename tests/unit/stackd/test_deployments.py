@@ -61,8 +61,8 @@ def begun(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
     site.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
     for _ in range(50):
         site.look()
-        site.settle()
-        site.pass_time(1)
+        site.run_until_idle()
+        site.advance_clock(1)
         server_id = site.resources()["server"]["physical_resource_id"]
         if server_id and Agent(site, server_id).work():
             break

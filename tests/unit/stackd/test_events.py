@@ -72,7 +72,7 @@ def test_following_by_marker_misses_no_event(site: OrchestrationHarness) -> None
     """The marker may be filtered out, belong to a deleted stack or be unknown."""
     site.make(template(1), files=FILES)
     before = events(site, "nested_depth=2")
-    site.pass_time(1)
+    site.advance_clock(1)
     site.change(template(0), files=FILES)
     full_list, marker = events(site, "nested_depth=2"), f"marker={before[-1]['id']}"
     assert before + events(site, f"nested_depth=2&{marker}") == full_list

@@ -167,7 +167,7 @@ def test_delay_waits_on_create_only(site: OrchestrationHarness) -> None:
     assert site.env.wall_us() - began_us >= 100_000_000
     site.stack("DELETE", site.path())
     site.look()
-    assert site.seen_stack()["stack_status"] == "DELETE_COMPLETE"
+    assert site.show_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
 def test_update_wait_condition_handle_is_replaced_on_each_update(

@@ -41,7 +41,7 @@ def begin(site: OrchestrationHarness, template: Any) -> None:
     assert site.stack("PUT", site.path(), {"template": template}).status == 202
     for _ in range(2):
         site.look()
-        site.settle()
+        site.run_until_idle()
 
 
 @everywhere

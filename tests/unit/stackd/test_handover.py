@@ -58,7 +58,7 @@ def test_resource_of_another_project_cannot_be_adopted(site: OrchestrationHarnes
     """Its service does not show it, so adoption fails and the resource stays intact."""
     body = {"volume": {"size": 1}}
     volume = site.call("POST", "/volumes", body, who="other", prefix="/volume/v3").body["volume"]
-    site.settle()
+    site.run_until_idle()
     template = template_of(disk=resource("OS::Cinder::Volume", size=1))
     resources = {"disk": {"type": "OS::Cinder::Volume", "resource_id": volume["id"]}}
     data = json.dumps({"template": template, "resources": resources})
@@ -69,7 +69,7 @@ def test_resource_of_another_project_cannot_be_adopted(site: OrchestrationHarnes
     volume_after = site.call("GET", path, who="other", prefix="/volume/v3").body["volume"]
     assert volume_after["status"] == "available"
     site.call("DELETE", path, who="other", prefix="/volume/v3")
-    site.settle()
+    site.run_until_idle()
 
 
 def test_managed_resource_cannot_become_external(site: OrchestrationHarness) -> None:

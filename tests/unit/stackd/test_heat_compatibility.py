@@ -32,7 +32,7 @@ def adopt(
 def test_nested_stack_is_adopted_from_heats_format(site: OrchestrationHarness) -> None:
     body = {"volume": {"size": 1}}
     volume_id = site.call("POST", "/volumes", body, prefix="/volume/v3").body["volume"]["id"]
-    site.settle()
+    site.run_until_idle()
     nested = {"name": "part", "resources": {"disk": {"resource_id": volume_id}}}
     stack = adopt(site, template_of(part=resource("part.yaml")), {"part": nested})
     assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_COMPLETE", {volume_id})

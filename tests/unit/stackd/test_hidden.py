@@ -25,7 +25,9 @@ URL = {"type": "string", "constraints": [{"allowed_pattern": "[^ ]*"}]}
 INNER = template_of(it=for_test(value={"get_param": "url"})) | {"parameters": {"url": URL}}
 
 
-def make(site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = "string") -> None:
+def create_admin_stack(
+    site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = "string"
+) -> None:
     """Create an administrator's stack with one resource and a hidden parameter."""
     declared = {"parameters": {"user": OPEN, "secret": HIDDEN | {"type": kind}}}
     request = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": hidden}}
@@ -35,7 +37,7 @@ def make(site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = 
 
 def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarness) -> None:
     url = {"list_join": [":", [{"get_param": "user"}, {"get_param": "secret"}]]}
-    make(site, resource("in.yaml", url=url))
+    create_admin_stack(site, resource("in.yaml", url=url))
     body = {"parameters": {"user": "a b"}}
     refused = site.stack("PATCH", f"{site.path()}/preview", body)
     assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
@@ -48,13 +50,13 @@ def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarne
     site.change(template | declared, who="demo:admin", existing=True)
     assert site.stack("PATCH", site.path(), body).status == 202
     assert site.made()["stack_status"] == "UPDATE_FAILED"
-    assert SECRET not in str([site.seen_stack(), site.resources()["it"]["resource_status_reason"]])
+    assert SECRET not in str([site.show_stack(), site.resources()["it"]["resource_status_reason"]])
 
 
 @pytest.mark.parametrize("end", ["", "/preview"])
 def test_rejected_update_does_not_quote_hidden_value(site: OrchestrationHarness, end: str) -> None:
     length = {"if": [{"equals": [{"get_param": "user"}, "x"]}, {"get_param": "secret"}, 5]}
-    make(site, resource("OS::Heat::RandomString", length=length))
+    create_admin_stack(site, resource("OS::Heat::RandomString", length=length))
     refused = site.stack("PATCH", site.path() + end, {"parameters": {"user": "x"}})
     assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
 
@@ -70,7 +72,7 @@ def test_rejected_update_does_not_quote_hidden_value(site: OrchestrationHarness,
 def test_parts_of_a_hidden_value_are_hidden_too(
     site: OrchestrationHarness, kind: str, value: Any, part: Any
 ) -> None:
-    make(site, resource("in.yaml", url={"get_param": ["secret", part]}), value, kind)
+    create_admin_stack(site, resource("in.yaml", url={"get_param": ["secret", part]}), value, kind)
     inner = site.resources()["it"]["physical_resource_id"]
     for response in (
         site.stack("PATCH", f"{site.path()}/preview?show_nested=1", {}),
@@ -80,7 +82,7 @@ def test_parts_of_a_hidden_value_are_hidden_too(
 
 
 def test_masking_does_not_alter_preview_structure(site: OrchestrationHarness) -> None:
-    make(site, resource("in.yaml", url={"get_param": "user"}), "date")
+    create_admin_stack(site, resource("in.yaml", url={"get_param": "user"}), "date")
     body = {"parameters": {"user": "another"}}
     preview = site.stack("PATCH", f"{site.path()}/preview?show_nested=1", body).body
     assert [change["resource_name"] for change in preview["resource_changes"]["updated"]] == [
@@ -90,7 +92,7 @@ def test_masking_does_not_alter_preview_structure(site: OrchestrationHarness) ->
 
 
 def test_deleted_stack_has_no_preview(site: OrchestrationHarness) -> None:
-    make(site, for_test())
+    create_admin_stack(site, for_test())
     site.delete()
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
 
@@ -107,15 +109,17 @@ def all_that_is_read(
         paths += [f"{top}/{part}" for part in parts]
         snapshots = site.stack("GET", f"{top}/snapshots").body["snapshots"]
         paths += [f"{top}/snapshots/{snapshot['id']}" for snapshot in snapshots]
-        paths += [f"{top}/outputs/{output['output_key']}" for output in seen(site, top, "outputs")]
+        paths += [
+            f"{top}/outputs/{output['output_key']}" for output in list_items(site, top, "outputs")
+        ]
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
             responses[f"{action} {top}"] = str(site.aws(action, caller, **by_name))
-        for name in (row["resource_name"] for row in seen(site, top, "resources")):
+        for name in (row["resource_name"] for row in list_items(site, top, "resources")):
             paths += [f"{top}/resources/{name}", f"{top}/resources/{name}/metadata"]
             response = site.aws("DescribeStackResource", caller, LogicalResourceId=name, **by_name)
             responses[f"DescribeStackResource {name}"] = str(response)
     for part in ("software_configs", "software_deployments") if configs else ():
-        paths += [f"/{part}", *(f"/{part}/{item['id']}" for item in seen(site, "", part))]
+        paths += [f"/{part}", *(f"/{part}/{item['id']}" for item in list_items(site, "", part))]
         paths.append("/software_deployments/metadata/a-server")
     for path in paths:
         reply = site.stack("GET", path, who=caller)
@@ -124,7 +128,7 @@ def all_that_is_read(
     return responses
 
 
-def seen(site: OrchestrationHarness, top: str, part: str) -> list[Any]:
+def list_items(site: OrchestrationHarness, top: str, part: str) -> list[Any]:
     return list(site.stack("GET", f"{top}/{part}").body[part])
 
 
@@ -133,7 +137,7 @@ def leaks(site: OrchestrationHarness, caller: str, *words: str, configs: bool = 
     return [request for request, text in responses.items() if any(word in text for word in words)]
 
 
-def made_of(value: Any) -> dict[str, Any]:
+def resources_using(value: Any) -> dict[str, Any]:
     """Return resources of several types that expose the given value."""
     deployment: Any = {"server": "a-server", "signal_transport": "NO_SIGNAL"}
     deployment |= {"config": {"get_resource": "config"}, "input_values": {"word": value}}
@@ -164,7 +168,9 @@ def test_values_derived_from_hidden_parameter_do_not_leak(
     site: OrchestrationHarness, maker: str, kind: str, given: Any, value: Any, word: str
 ) -> None:
     """They reach neither a reader nor, in an administrator's stack, a member."""
-    template = template_of(**made_of(value)) | {"parameters": {"secret": HIDDEN | {"type": kind}}}
+    template = template_of(**resources_using(value)) | {
+        "parameters": {"secret": HIDDEN | {"type": kind}}
+    }
     more = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
     assert site.make(template, "one", maker, **more)["stack_status"] == "CREATE_COMPLETE"
     assert leaks(site, "demo:reader", word) == []
@@ -189,7 +195,7 @@ def test_hidden_defaults_and_nested_hidden_values_do_not_leak(
 
 
 def test_hidden_value_dropped_by_an_update_does_not_leak(site: OrchestrationHarness) -> None:
-    make(site, for_test(value={"get_param": "secret"}))
+    create_admin_stack(site, for_test(value={"get_param": "secret"}))
     for _ in range(2):
         failed = site.change(template_of(bad=for_test(fail=True), it=for_test("bad")))
         assert failed["stack_status"] == "UPDATE_FAILED"
@@ -227,7 +233,7 @@ def test_reader_sees_outputs_and_stacks_without_hidden_values(
 
 
 def test_preview_reveals_no_part_of_hidden_value_to_member(site: OrchestrationHarness) -> None:
-    make(
+    create_admin_stack(
         site, resource("in.yaml", url={"str_split": [":", {"get_param": "secret"}, 1]}), "a:s3same"
     )
     path, body = f"{site.path()}/preview?show_nested=1", {"converge": True}
@@ -243,7 +249,7 @@ def test_nested_stack_leaks_nothing_via_change_set_or_summary(
     inner_template = {
         "str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}
     }
-    make(site, resource("OS::Heat::Stack", template=inner_template))
+    create_admin_stack(site, resource("OS::Heat::Stack", template=inner_template))
     by_name = {"StackName": site.resources()["it"]["physical_resource_id"]}
     response = site.aws("CreateChangeSet", ChangeSetName="c", UsePreviousTemplate=True, **by_name)
     assert "is within a stack" in response["Error"]["Message"]
@@ -268,7 +274,7 @@ def test_member_cannot_read_default_hidden_only_in_nested_stack(
 
 def test_retained_nested_stack_keeps_its_values_hidden(site: OrchestrationHarness) -> None:
     it = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
-    make(site, it, "q!z")
+    create_admin_stack(site, it, "q!z")
     site.delete(who="demo:admin")
     assert leaks(site, "demo:reader", "q!z") == []
 
@@ -281,7 +287,7 @@ def test_masking_runs_off_the_event_loop(
     site: OrchestrationHarness, method: str, end: str, body: Any, who: str
 ) -> None:
     """Masking can take seconds, which would block all other requests."""
-    make(site, resource("OS::Heat::WaitConditionHandle"))
+    create_admin_stack(site, resource("OS::Heat::WaitConditionHandle"))
     path = f"{site.path()}/{end}"
     site.env.meanwhile.append(asyncio.sleep(0))
     assert site.stack(method, path, body, who).status == 200

@@ -42,7 +42,7 @@ def drawn(rng: random.Random) -> dict[str, Any]:
     return template_of(**definitions)
 
 
-def ask(site: OrchestrationHarness, rng: random.Random) -> dict[str, Any] | None:
+def send_random_request(site: OrchestrationHarness, rng: random.Random) -> dict[str, Any] | None:
     """Send a random request, and return the new template if an update was accepted."""
     roll = rng.random()
     if roll < 0.4:
@@ -67,7 +67,7 @@ def go_on(site: OrchestrationHarness, rng: random.Random) -> None:
             site.look()
             site.env.advance(rng.choice([0, 1, 6]))
         if rng.random() < 0.5:
-            site.settle()
+            site.run_until_idle()
     except (Killed, BaseExceptionGroup):
         pass
     finally:
@@ -82,7 +82,7 @@ def test_stack_converges_to_its_last_template(site: OrchestrationHarness, seed: 
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
     for _ in range(8):
         go_on(site, rng)
-        template = ask(site, rng) or template
+        template = send_random_request(site, rng) or template
     stack = site.made()
     if stack["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}:
         resource_rows = site.resources()

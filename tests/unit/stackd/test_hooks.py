@@ -67,7 +67,7 @@ def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHa
         assert site.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
 
 
-def said(**words: Any) -> dict[str, Any]:
+def environment_for_a(**words: Any) -> dict[str, Any]:
     """Return an environment with registry settings for the resource `a`."""
     return {"resource_registry": {"resources": {"a": words}}}
 
@@ -78,7 +78,7 @@ def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> Non
     def body(value: str) -> dict[str, Any]:
         template = template_of(z=for_test(), a=for_test("z", value=value), b=for_test("a"))
         hooks = ["post-create", "post-update", "post-delete"]
-        return {"template": template, "environment": said(hooks=hooks)}
+        return {"template": template, "environment": environment_for_a(hooks=hooks)}
 
     site.stack("POST", "/stacks", {"stack_name": "one", **body("old")})
     site.look()
@@ -90,7 +90,7 @@ def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> Non
     site.stack("PUT", site.path(), body("new"))
     site.look()
     assert site.resources()["a"]["attributes"]["output"] == "new"
-    assert site.seen_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
+    assert site.show_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
     assert clear(site, site.path(), "post-update") == 200
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     site.stack("DELETE", site.path())
@@ -105,21 +105,23 @@ def test_restricted_action_is_not_performed(
     site: OrchestrationHarness, action: str, other: str
 ) -> None:
     """The preview reports the restriction. Restricting the other action has no effect."""
-    site.make(template_of(a=for_test()), environment=said(restricted_actions=action))
+    site.make(template_of(a=for_test()), environment=environment_for_a(restricted_actions=action))
     template = template_of(a=for_test(value="new", update_replace=action == "replace"))
-    body = {"template": template, "environment": said(restricted_actions=action)}
+    body = {"template": template, "environment": environment_for_a(restricted_actions=action)}
     changes = site.stack("PUT", f"{site.path()}/preview", body).body["resource_changes"]
     assert changes[f"{action}d"][0]["restricted"] == action
     assert f"{action} is restricted" in site.change(**body)["stack_status_reason"]
     assert site.resources()["a"]["attributes"]["output"] == "test_string"
-    stack = site.change(template, environment=said(restricted_actions=[other]))
+    stack = site.change(template, environment=environment_for_a(restricted_actions=[other]))
     assert stack["stack_status"] == "UPDATE_COMPLETE"
 
 
 def test_hook_blocks_deletion_only_until_the_stack_timeout(
     site: OrchestrationHarness,
 ) -> None:
-    site.make(template_of(a=for_test()), environment=said(hooks="pre-delete"), timeout_mins=1)
+    site.make(
+        template_of(a=for_test()), environment=environment_for_a(hooks="pre-delete"), timeout_mins=1
+    )
     try:
         assert site.delete() == "DELETE_FAILED"
         assert "pre-delete" in site.row()["reason"]

@@ -11,7 +11,7 @@ import pytest
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     template_of,
@@ -44,7 +44,7 @@ def groups_of(site: OrchestrationHarness, server_id: str) -> list[str]:
 
 
 def addresses_of(site: OrchestrationHarness, server_id: str) -> list[str]:
-    ports = ask(site, "GET", f"{NETWORKS}/ports?device_id={server_id}")["ports"]
+    ports = call_service(site, "GET", f"{NETWORKS}/ports?device_id={server_id}")["ports"]
     return [address["ip_address"] for port in ports for address in port["fixed_ips"]]
 
 
@@ -64,7 +64,10 @@ def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarne
     assert groups_of(site, created["vm"]) == ["web"]
     assert addresses_of(site, created["vm"]) == addresses
     assert (
-        ask(site, "GET", f"/compute/v2.1/servers/{created['vm']}")["server"]["flavor"]["id"] == "2"
+        call_service(site, "GET", f"/compute/v2.1/servers/{created['vm']}")["server"]["flavor"][
+            "id"
+        ]
+        == "2"
     )
     assert ids(site, site.change(in_vpc(vm=instance(InstanceType="f2")))) == created
     assert groups_of(site, created["vm"]) == ["default"]
@@ -81,7 +84,7 @@ def test_a_volume_is_attached_and_moved_in_place(site: OrchestrationHarness) -> 
     created = ids(site, site.make(template("")))
     for owner in ("b", "a"):
         assert ids(site, site.change(template(owner))) == created
-        volume = ask(site, "GET", f"/volume/v3/volumes/{created['data']}")["volume"]
+        volume = call_service(site, "GET", f"/volume/v3/volumes/{created['data']}")["volume"]
         assert [entry["server_id"] for entry in volume["attachments"]] == [created[owner]]
     assert site.stack("PUT", site.path(), {"template": template("a", "/dev/sdg")}).status == 400
 

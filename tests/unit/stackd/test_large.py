@@ -22,7 +22,7 @@ def chain(value: str, count: int = 30) -> dict[str, Any]:
     return template_of(**{f"r{n}": definition for n, definition in enumerate(definitions)})
 
 
-def looks(site: OrchestrationHarness) -> int:
+def count_passes(site: OrchestrationHarness) -> int:
     """Return the number of reconcile passes until the stack is complete."""
     root, count = site.row()["id"], 0
     while site.run(converge.reconcile_stack_tree(site.stackd, root)):
@@ -33,7 +33,7 @@ def looks(site: OrchestrationHarness) -> int:
 
 def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHarness) -> None:
     site.stack("POST", "/stacks", {"stack_name": "one", "template": chain("a")})
-    assert looks(site) <= 2
+    assert count_passes(site) <= 2
     for method, path, body in (
         ("PUT", "", {"template": chain("b")}),
         ("POST", "/actions", {"suspend": None}),
@@ -41,7 +41,7 @@ def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHar
         ("DELETE", "", None),
     ):
         assert site.stack(method, site.path() + path, body).status < 300
-        assert looks(site) <= 2
+        assert count_passes(site) <= 2
 
 
 def test_chain_stops_after_another_resource_fails(site: OrchestrationHarness) -> None:

@@ -52,6 +52,6 @@ def test_timed_out_operation_fails_and_can_be_retried(
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)), timeout_mins=5)
     site.service.apps.add(Away("/volume", status))  # type: ignore[arg-type]
     assert site.delete() == "DELETE_FAILED"
-    assert "come back later" in site.seen_stack()["stack_status_reason"]
+    assert "come back later" in site.show_stack()["stack_status_reason"]
     site.service.apps.add(real)
     assert site.delete() == "DELETE_COMPLETE"

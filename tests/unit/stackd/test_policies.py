@@ -10,7 +10,7 @@ import pytest
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     template_of,
@@ -25,29 +25,29 @@ def test_snapshot_policy_keeps_a_backup_or_image(site: OrchestrationHarness) -> 
     server = resource("OS::Nova::Server", **properties) | COPIED
     site.make(template_of(server=server, disk=resource("AWS::EC2::Volume", Size=1) | COPIED))
     disk = site.resources()["disk"]["physical_resource_id"]
-    images = {entry["id"] for entry in ask(site, "GET", "/image/v2/images")["images"]}
+    images = {entry["id"] for entry in call_service(site, "GET", "/image/v2/images")["images"]}
     assert site.change(template_of(server=server))["stack_status"] == "UPDATE_COMPLETE"
-    assert ask(site, "GET", f"/volume/v3/volumes/{disk}") == 404
+    assert call_service(site, "GET", f"/volume/v3/volumes/{disk}") == 404
     assert site.delete() == "DELETE_COMPLETE"
-    (backup,) = ask(site, "GET", "/volume/v3/backups/detail")["backups"]
+    (backup,) = call_service(site, "GET", "/volume/v3/backups/detail")["backups"]
     (image,) = (
         entry
-        for entry in ask(site, "GET", "/image/v2/images")["images"]
+        for entry in call_service(site, "GET", "/image/v2/images")["images"]
         if entry["id"] not in images
     )
     assert (backup["volume_id"], backup["status"], image["status"]) == (disk, "available", "active")
-    ask(site, "DELETE", f"/volume/v3/backups/{backup['id']}")
-    ask(site, "DELETE", f"/image/v2/images/{image['id']}")
+    call_service(site, "DELETE", f"/volume/v3/backups/{backup['id']}")
+    call_service(site, "DELETE", f"/image/v2/images/{image['id']}")
 
 
 def test_volume_is_kept_while_its_backup_fails(site: OrchestrationHarness) -> None:
     """Repeated deletions keep failing. An externally deleted volume needs no backup."""
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1) | COPIED))
     path = f"/volume/v3/volumes/{site.resources()['disk']['physical_resource_id']}"
-    ask(site, "POST", f"{path}/action", {"os-reset_status": {"status": "error"}})
+    call_service(site, "POST", f"{path}/action", {"os-reset_status": {"status": "error"}})
     assert [site.delete(), site.delete()] == ["DELETE_FAILED"] * 2
-    assert ask(site, "DELETE", path) is None
-    site.settle()
+    assert call_service(site, "DELETE", path) is None
+    site.run_until_idle()
     assert site.delete() == "DELETE_COMPLETE"
 
 
@@ -127,9 +127,9 @@ def test_failed_server_is_not_deleted_to_free_its_port(
 
     site.make(template("a"))
     path = f"/compute/v2.1/servers/{site.resources()['server']['physical_resource_id']}"
-    ask(site, "POST", f"{path}/action", {"os-resetState": {"state": "error"}})
+    call_service(site, "POST", f"{path}/action", {"os-resetState": {"state": "error"}})
     assert policy in site.change(template("b"))["stack_status_reason"]
-    assert ask(site, "GET", path)["server"]["status"] == "ERROR"
-    ask(site, "DELETE", path)
-    site.settle()
+    assert call_service(site, "GET", path)["server"]["status"] == "ERROR"
+    call_service(site, "DELETE", path)
+    site.run_until_idle()
     assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"

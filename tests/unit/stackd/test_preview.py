@@ -43,7 +43,7 @@ def template(random: Random) -> dict[str, Any]:
     return {"heat_template_version": "2018-08-31", "resources": resources}
 
 
-def seen(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
+def resource_states(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
     """Return each resource's physical ID and `output` attribute."""
     resource_rows = site.resources()
     return {
@@ -57,14 +57,14 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     random, site = Random(seed), OrchestrationHarness(tmp_path)
     stack = site.make(template(random))["id"]
     for _ in range(UPDATES):
-        body, before = {"template": template(random)}, seen(site)
+        body, before = {"template": template(random)}, resource_states(site)
         changes = site.stack("PUT", f"/stacks/one/{stack}/preview", body).body["resource_changes"]
         predicted = {
             how: {change["resource_name"] for change in entries} for how, entries in changes.items()
         }
         site.stack("PUT", f"/stacks/one/{stack}", body)
         assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-        after = seen(site)
+        after = resource_states(site)
         surviving = {
             name for name in before.keys() & after.keys() if before[name][0] == after[name][0]
         }
@@ -97,12 +97,12 @@ def test_in_place_update_may_replace_a_dependent_resource(
         )
 
     site.make(body("a"))
-    before = seen(site)
+    before = resource_states(site)
     preview = site.stack("PUT", f"{site.path()}/preview", {"template": body("b")}).body
     site.change(body("b"))
     replaced = [
         resource_name
-        for resource_name, now in seen(site).items()
+        for resource_name, now in resource_states(site).items()
         if now[0] != before[resource_name][0]
     ]
     assert [
@@ -118,7 +118,7 @@ def foretold(
 
     It asserts that exactly the predicted resources were replaced.
     """
-    body, before = {"template": new_template, **more}, seen(site)
+    body, before = {"template": new_template, **more}, resource_states(site)
     reply = site.stack("PUT", f"{site.path()}/preview", body)
     assert reply.status == 200, reply
     changes = reply.body["resource_changes"]
@@ -127,7 +127,7 @@ def foretold(
     }
     stack = site.change(new_template, **more)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    after = seen(site)
+    after = resource_states(site)
     others = {
         name
         for name, (physical_id, _) in before.items()

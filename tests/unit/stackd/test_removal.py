@@ -82,7 +82,7 @@ def test_timed_out_deletion_fails_and_can_be_retried(
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=member)
     site.make(template_of(group=group), timeout_mins=1)
     assert site.delete() == "DELETE_FAILED"
-    assert "resources.group" in site.seen_stack()["stack_status_reason"]
+    assert "resources.group" in site.show_stack()["stack_status_reason"]
     site.env.advance(300)
     assert site.delete() == "DELETE_COMPLETE"
 
@@ -112,12 +112,12 @@ def test_deletion_error_includes_the_nested_path(site: OrchestrationHarness) -> 
     (volume,) = site.call("GET", "/volumes", prefix=volumes).body["volumes"]
     body = {"snapshot": {"volume_id": volume["id"]}}
     snapshot = site.call("POST", "/snapshots", body, prefix=volumes).body["snapshot"]
-    site.settle()
+    site.run_until_idle()
     assert site.delete() == "DELETE_FAILED"
-    reason = site.seen_stack()["stack_status_reason"]
+    reason = site.show_stack()["stack_status_reason"]
     assert "resources.group: Resource DELETE failed: resources.0: " in reason
     site.call("DELETE", f"/snapshots/{snapshot['id']}", prefix=volumes)
-    site.settle()
+    site.run_until_idle()
     assert site.delete() == "DELETE_COMPLETE"
 
 

@@ -73,7 +73,9 @@ def volumes_of(site: OrchestrationHarness) -> set[str]:
 
 def root_of(site: OrchestrationHarness, data: bytes = b"") -> bytes:
     """Return the first bytes of the server's root disk, then write `data` there."""
-    (root,) = (volume for name, volume in site.volumes.held.items() if name not in volumes_of(site))
+    (root,) = (
+        volume for name, volume in site.volumes.all_volumes.items() if name not in volumes_of(site)
+    )
     return _exchange(site, root.contents_id, data)
 
 
@@ -104,7 +106,7 @@ def updated(
 
 def forget(site: OrchestrationHarness, snapshot_id: str) -> None:
     assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
-    site.settle()
+    site.run_until_idle()
 
 
 def begin(site: OrchestrationHarness, snapshot_id: str) -> None:
@@ -112,7 +114,7 @@ def begin(site: OrchestrationHarness, snapshot_id: str) -> None:
 
 
 @contextlib.contextmanager
-def room_for(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
+def volume_quota(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
     def allow(number: int) -> None:
         path, body = f"/os-quota-sets/{PROJECTS['demo']}", {"quota_set": {"volumes": number}}
         assert site.call("PUT", path, body, who="admin", prefix="/volume/v3").status == 200
@@ -126,7 +128,7 @@ def room_for(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
 
 def fail(site: OrchestrationHarness, snapshot_id: str, volumes: int) -> None:
     """Run a restore that fails because the quota allows only `volumes` volumes."""
-    with room_for(site, volumes):
+    with volume_quota(site, volumes):
         begin(site, snapshot_id)
         assert site.made()["stack_status"] == "RESTORE_FAILED"
 
@@ -171,7 +173,7 @@ def test_updates_leave_restored_resources_alone(
 def test_real_change_after_restore_is_applied_normally(
     site: OrchestrationHarness, place: str
 ) -> None:
-    if OTHER not in site.images.held:
+    if OTHER not in site.images.all_images:
         site.images.add(OTHER)
     snapshot_id, then, _ = used(site, place)
     _restore(site, snapshot_id)
@@ -224,7 +226,7 @@ def test_missing_volume_after_failed_restore_uses_its_backup(
     site: OrchestrationHarness, place: str
 ) -> None:
     """This holds despite other changes, but a different image takes effect."""
-    if OTHER not in site.images.held:
+    if OTHER not in site.images.all_images:
         site.images.add(OTHER)
     snapshot_id, then, _ = used(site, place)
     site.change(template_of())
@@ -257,7 +259,7 @@ def test_failed_restore_is_dropped_with_its_snapshot(
     site.look()
     for volume_id in _disks(site) - disks:
         path, body = f"/volumes/{volume_id}/action", {"os-reset_status": {"status": "error"}}
-        site.settle()
+        site.run_until_idle()
         assert site.call("POST", path, body, who="admin", prefix="/volume/v3").status == 202
     assert site.made()["stack_status"] == "RESTORE_FAILED"
     forget(site, snapshot_id)
@@ -277,9 +279,9 @@ def test_restore_survives_crashes(site: OrchestrationHarness, place: str) -> Non
         except Killed:
             deaths += 1
         site.steps.die_at = -1
-        site.settle()
-        site.pass_time(1)
-    assert (site.seen_stack()["stack_status"], deaths > 3) == ("RESTORE_COMPLETE", True)
+        site.run_until_idle()
+        site.advance_clock(1)
+    assert (site.show_stack()["stack_status"], deaths > 3) == ("RESTORE_COMPLETE", True)
     assert (_words(site), server_of(site)[2], len(volumes_of(site))) == (then, 1, 2)
 
 
@@ -293,7 +295,7 @@ def half(site: OrchestrationHarness, snapshot_id: str) -> None:
     """Run a restore until the first volume exists and the second is being created."""
     begin(site, snapshot_id)
     site.look()
-    site.settle()
+    site.run_until_idle()
     site.look()
     assert len(volumes_of(site)) == 4
 
@@ -346,7 +348,7 @@ def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how
     site.look()
     assert cancel(site, how) == "SNAPSHOT_FAILED"
     assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 400
-    site.settle()
+    site.run_until_idle()
     forget(site, snapshot_id)
     assert _backups(site) == []
     _taken(site, "second")
@@ -366,7 +368,7 @@ def test_cancelled_restore_reattaches_the_original_volume(
     snapshot_id, disks = _taken(site, "first"), _disks(site)
     begin(site, snapshot_id)
     for _ in range(looks):
-        site.settle()
+        site.run_until_idle()
         site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     attached = site.show(server_of(site)[0])["os-extended-volumes:volumes_attached"]

@@ -9,7 +9,7 @@ import pytest
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     slow,
@@ -69,14 +69,14 @@ def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: Orchestrat
     def template(image: str) -> dict[str, Any]:
         return template_of(disk=resource(DISK["type"], size=1, image=image))
 
-    name = ask(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    name = call_service(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
     created = ids(site, site.make(template(name)))
     site.change(failing(template(IMAGE)))
-    duplicate = ask(site, "POST", "/image/v2/images", {"name": name})
+    duplicate = call_service(site, "POST", "/image/v2/images", {"name": name})
     try:
         assert ids(site, site.change(template(name))) == created
     finally:
-        ask(site, "DELETE", f"/image/v2/images/{duplicate['id']}")
+        call_service(site, "DELETE", f"/image/v2/images/{duplicate['id']}")
 
 
 @everywhere

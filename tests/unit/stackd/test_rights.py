@@ -201,10 +201,10 @@ def test_restore_makes_the_requester_the_stack_owner(site: OrchestrationHarness)
     snapshot_id = site.stack("POST", path, {}, who="demo:admin").body["id"]
     site.finish()
     site.change(template_of(one=for_test(value="b")))
-    assert site.seen_stack()["stack_owner"] == "demo"
+    assert site.show_stack()["stack_owner"] == "demo"
     assert site.stack("POST", f"{path}/{snapshot_id}/restore", who="demo:admin").status == 202
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
-    assert site.seen_stack()["stack_owner"] == "demo:admin"
+    assert site.show_stack()["stack_owner"] == "demo:admin"
 
 
 def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness) -> None:

@@ -109,7 +109,7 @@ def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -
         assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
         assert outputs_of(site.made())["size"] == size
     template["resources"]["more"] = {"type": "OS::Heat::TestResource"}
-    path = f"/stacks/one/{site.seen_stack()['id']}"
+    path = f"/stacks/one/{site.show_stack()['id']}"
     assert site.stack("PATCH", path, {"template": template}).status == 202
     updated = site.made()
     assert (updated["stack_status"], outputs_of(updated)["size"]) == ("UPDATE_COMPLETE", 2)

@@ -15,7 +15,12 @@ from stackd.fault import TemplateFault
 from stackd.resources.registry import KINDS
 from stackd.template.functions import UNKNOWN
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness, ask, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    call_service,
+    resource,
+    template_of,
+)
 
 NETWORKS = "/network/v2.0"
 
@@ -80,7 +85,7 @@ def test_any_property_may_be_unresolved(name: str) -> None:
         inner = {"list": [UNKNOWN], "map": dict.fromkeys(schema.parts or "a", UNKNOWN)}
         for value in (UNKNOWN, inner.get(schema.kind)):
             with contextlib.suppress(TemplateFault):
-                kind.checked({**needed, key: value}, "here")
+                kind.validate_properties({**needed, key: value}, "here")
 
 
 def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> None:
@@ -92,9 +97,9 @@ def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> No
         every=resource("AWS::EC2::SecurityGroupIngress", GroupId=group, IpProtocol="-1"),
     )
     physical_ids = ids(site, site.make(template))
-    security_group = ask(site, "GET", f"{NETWORKS}/security-groups/{physical_ids['group']}")[
-        "security_group"
-    ]
+    security_group = call_service(
+        site, "GET", f"{NETWORKS}/security-groups/{physical_ids['group']}"
+    )["security_group"]
     protocols = {rule["id"]: rule["protocol"] for rule in security_group["security_group_rules"]}
     assert (protocols[physical_ids["rule"]], protocols[physical_ids["every"]]) == ("tcp", None)
     assert security_group["stateful"] is False
@@ -169,9 +174,9 @@ def test_network_for_another_project_requires_an_administrator(site: Orchestrati
     template = template_of(net=resource("OS::Neutron::Net", tenant_id=PROJECTS["other"]))
     assert "only an administrator" in site.make(template, "two")["stack_status_reason"]
     path = f"{NETWORKS}/networks/{ids(site, site.make(template, who='demo:admin'))['net']}"
-    assert ask(site, "GET", path)["network"]["project_id"] == PROJECTS["other"]
+    assert call_service(site, "GET", path)["network"]["project_id"] == PROJECTS["other"]
     assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
-    assert ask(site, "GET", path) == 404
+    assert call_service(site, "GET", path) == 404
 
 
 def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
@@ -205,11 +210,15 @@ def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
     physical_ids = ids(site, site.make(template(80), who="demo:admin"))
     assert ids(site, site.change(template(81), who="demo:admin")) == physical_ids
     assert (
-        len(ask(site, "GET", f"{NETWORKS}/routers/{physical_ids['router']}")["router"]["routes"])
+        len(
+            call_service(site, "GET", f"{NETWORKS}/routers/{physical_ids['router']}")["router"][
+                "routes"
+            ]
+        )
         == 1
     )
     path = f"{NETWORKS}/floatingips/{physical_ids['address']}/port_forwardings"
-    (forwarding,) = ask(site, "GET", path)["port_forwardings"]
+    (forwarding,) = call_service(site, "GET", path)["port_forwardings"]
     assert (forwarding["external_port"], forwarding["internal_port"]) == (81, 81)
 
 
@@ -250,7 +259,7 @@ def test_iam_user_and_access_key(identity: OrchestrationHarness) -> None:
     assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
     first = ids(site, site.make(template(), who="demo:admin"))["key"]
     assert holder(first).secret == site.told()["secret"]
-    path = f"/stacks/one/{site.seen_stack('one')['id']}"
+    path = f"/stacks/one/{site.show_stack('one')['id']}"
     for part in ("", "/outputs/secret", "/resources/key"):
         read = site.stack("GET", path + part, who="demo:reader")
         assert (read.status, holder(first).secret in str(read.body)) == (200, False)
@@ -270,7 +279,9 @@ def test_structured_config_may_be_a_list(site: OrchestrationHarness) -> None:
     assert site.told() == {"it": ["recipe[a]"]}
 
 
-def keep_as(site: OrchestrationHarness, name: str, data: Any = None, **properties: Any) -> None:
+def store_legacy_row(
+    site: OrchestrationHarness, name: str, data: Any = None, **properties: Any
+) -> None:
     """Rewrite a resource row as an earlier release stored it."""
 
     async def write() -> None:
@@ -287,7 +298,7 @@ def test_unconverted_stored_properties_are_not_a_change(site: OrchestrationHarne
     disks = [{"volume_size": "1", "delete_on_termination": "true"}]
     template = template_of(one=server(block_device_mapping_v2=disks))
     physical_ids = ids(site, site.make(template))
-    keep_as(site, "one", {"ports": []}, block_device_mapping_v2=disks)
+    store_legacy_row(site, "one", {"ports": []}, block_device_mapping_v2=disks)
     assert ids(site, site.change(template)) == physical_ids
 
 
@@ -300,7 +311,9 @@ def test_flavor_access_is_revoked_from_unrecorded_projects(
 
     site = identity
     physical_ids = ids(site, site.make(template("demo"), who="demo:admin"))
-    keep_as(site, "size")
+    store_legacy_row(site, "size")
     assert ids(site, site.change(template("home"), who="demo:admin")) == physical_ids
-    access_list = ask(site, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access")
+    access_list = call_service(
+        site, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access"
+    )
     assert [access["tenant_id"] for access in access_list["flavor_access"]] == [PROJECTS["demo"]]

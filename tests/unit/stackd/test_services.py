@@ -19,7 +19,7 @@ from tests.support.orchestration_harness import (
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 
 
-def ask(site: OrchestrationHarness, path: str) -> Any:
+def neutron_get(site: OrchestrationHarness, path: str) -> Any:
     """Return the body of a GET request to the Networking API."""
     return site.call("GET", path, prefix="/network/v2.0").body
 
@@ -51,15 +51,15 @@ def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarne
     port = {"allowed_address_pairs": pairs, "tags": ["a"], "security_groups": groups, "name": "p"}
     site.make(template({"rules": [https]}, **port))
     before = ids(site)
-    port_detail = ask(site, f"/ports/{before['port']}")["port"]
+    port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
     assert port_detail["security_groups"] == [before["group"]]
     assert site.change(template({}))["stack_status"] == "UPDATE_COMPLETE"
     assert ids(site) == before
-    port_detail = ask(site, f"/ports/{before['port']}")["port"]
+    port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
     assert [port_detail[name] for name in ("allowed_address_pairs", "tags", "name")] == [[], [], ""]
-    (default,) = ask(site, "/security-groups?name=default")["security_groups"]
+    (default,) = neutron_get(site, "/security-groups?name=default")["security_groups"]
     assert port_detail["security_groups"] == [default["id"]]
-    group = ask(site, f"/security-groups/{before['group']}")["security_group"]
+    group = neutron_get(site, f"/security-groups/{before['group']}")["security_group"]
     rules = {(rule["direction"], rule["ethertype"]) for rule in group["security_group_rules"]}
     assert rules == {("egress", "IPv4"), ("egress", "IPv6")}
 
@@ -73,7 +73,7 @@ def test_a_subnet_without_gateway(site: OrchestrationHarness) -> None:
     usual = resource("OS::Neutron::Subnet", cidr="10.11.0.0/24", network=network)
     site.make(template_of(net=net, without=without, usual=usual))
     subnets = {
-        name: ask(site, f"/subnets/{subnet_id}")
+        name: neutron_get(site, f"/subnets/{subnet_id}")
         for name, subnet_id in ids(site).items()
         if name != "net"
     }
@@ -172,9 +172,9 @@ def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
     stack = site.make(template(tags=["a"], user_data="a"))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     before, values = ids(site), site.told()
-    port = ask(site, f"/ports/{values['port']}")["port"]
+    port = neutron_get(site, f"/ports/{values['port']}")["port"]
     assert (port["description"], port["port_security_enabled"]) == ("of the server", False)
-    (address,) = ask(site, f"/floatingips?port_id={values['port']}")["floatingips"]
+    (address,) = neutron_get(site, f"/floatingips?port_id={values['port']}")["floatingips"]
     assert address["floating_ip_address"] in values["every"]
     assert site.change(template(tags=["b"], user_data="b"))["stack_status"] == "UPDATE_COMPLETE"
     assert ids(site) == before
@@ -289,7 +289,7 @@ def test_port_without_addresses_and_duplicate_rule(site: OrchestrationHarness) -
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     assert site.told() == {"range": "10.0.0.0/24"}
-    assert ask(site, f"/ports/{ids(site)['bare']}")["port"]["fixed_ips"] == []
+    assert neutron_get(site, f"/ports/{ids(site)['bare']}")["port"]["fixed_ips"] == []
 
 
 def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness) -> None:
@@ -316,8 +316,8 @@ def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness)
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    (address,) = ask(site, "/floatingips")["floatingips"]
-    (port,) = ask(site, f"/ports?device_id={ids(site)['server']}")["ports"]
+    (address,) = neutron_get(site, "/floatingips")["floatingips"]
+    (port,) = neutron_get(site, f"/ports?device_id={ids(site)['server']}")["ports"]
     assert (address["floating_ip_address"], address["port_id"]) == (site.told()["ip"], port["id"])
     site.stack("POST", f"{site.path()}/actions", {"check": None})
     assert site.made()["stack_status"] == "CHECK_COMPLETE"
@@ -358,7 +358,7 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
 
     def ports() -> dict[str, str]:
         """Return the addresses of the server's ports, by port ID."""
-        port_list = ask(site, f"/ports?device_id={ids(site)['server']}")["ports"]
+        port_list = neutron_get(site, f"/ports?device_id={ids(site)['server']}")["ports"]
         return {entry["id"]: entry["fixed_ips"][0]["ip_address"] for entry in port_list}
 
     def change(*networks: dict[str, Any]) -> dict[str, str]:
@@ -384,8 +384,10 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
     assert change(first_subnet).keys().isdisjoint(original_ports)
     site.stack("DELETE", site.path())
     site.made()
-    assert ask(site, f"/ports?network_id={NETWORK}")["ports"] == []
-    assert not any(entry["name"].startswith("one-") for entry in ask(site, "/ports")["ports"])
+    assert neutron_get(site, f"/ports?network_id={NETWORK}")["ports"] == []
+    assert not any(
+        entry["name"].startswith("one-") for entry in neutron_get(site, "/ports")["ports"]
+    )
 
 
 def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> None:
@@ -418,7 +420,7 @@ def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> Non
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     assert site.told()["at"].startswith("10.76.0.")
     path = f"/routers/{site.resources()['router']['physical_resource_id']}"
-    assert ask(site, path)["router"]["routes"] == routes
+    assert neutron_get(site, path)["router"]["routes"] == routes
     assert site.delete() == "DELETE_COMPLETE"
     site.admin("DELETE", f"/networks/{outside}", prefix="/network/v2.0")
 

@@ -79,7 +79,7 @@ def test_failed_snapshot_keeps_backups_of_the_previous_one(
     finally:
         allow(10)
     assert site.stack("DELETE", f"{site.path()}/snapshots/{failed}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert _backups(site) == before
     assert len(before) == 1
 
@@ -214,7 +214,7 @@ def test_restore_covers_nested_stacks(site: OrchestrationHarness, has_gone: bool
     assert (site.made()["stack_status"], _disks(site)) == ("UPDATE_COMPLETE", disks)
     second = _taken(site, "second")
     assert site.stack("DELETE", f"{site.path()}/snapshots/{second}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert sorted(_backups(site)) == backups
     assert site.delete() == "DELETE_COMPLETE"
     assert _backups(site) == []
@@ -291,7 +291,7 @@ def test_externally_extended_volume_is_restored(site: OrchestrationHarness) -> N
     site.make(template_of(disk=DISK))
     path, body = f"/volumes/{_disks(site).pop()}/action", {"os-extend": {"new_size": 2}}
     assert site.call("POST", path, body, prefix="/volume/v3").status == 202
-    site.settle()
+    site.run_until_idle()
     _restore(site, _taken(site, "first"))
     assert site.resources()["disk"]["attributes"]["size"] == 2
 
@@ -324,5 +324,5 @@ def test_snapshot_fails_if_the_stack_owner_has_left(site: OrchestrationHarness) 
     assert site.made()["stack_status"] == "SNAPSHOT_FAILED"
     site.left.clear()
     assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
-    site.settle()
+    site.run_until_idle()
     assert _backups(site) == []

@@ -197,7 +197,7 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
         ("b", "FAILURE", "CREATE_FAILED"),
     ):
         site.stack("POST", "/stacks", {"stack_name": name, "template": template})
-        while not (where := site.seen_stack(name)["outputs"][1]["output_value"]):
+        while not (where := site.show_stack(name)["outputs"][1]["output_value"]):
             site.look()
         path = where.removeprefix("http://169.254.169.254")
 
@@ -207,7 +207,7 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
         assert say(path[:-1], {}) == 404
         assert say(path, {"id": "1", "data": "x"}) == 200
         site.look()
-        assert site.seen_stack(name)["stack_status"] == "CREATE_IN_PROGRESS"
+        assert site.show_stack(name)["stack_status"] == "CREATE_IN_PROGRESS"
         assert (
             say(path, {"id": "2", "status": second, "data": {"y": 1}, "reason": "out of tea"})
             == 200
@@ -226,7 +226,7 @@ def test_stack_stops_when_its_owner_loses_the_role(site: OrchestrationHarness) -
         "POST", "/stacks", {"stack_name": "one", "template": of_tests(one={"wait_secs": 9})}
     )
     site.look()
-    maker = site.run(_keeper(site))
+    maker = site.run(_owner_id(site))
     site.left.add(maker)
     stack = site.made()
     assert stack["stack_status"] == "CREATE_FAILED"
@@ -236,7 +236,7 @@ def test_stack_stops_when_its_owner_loses_the_role(site: OrchestrationHarness) -
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-async def _keeper(site: OrchestrationHarness) -> str:
+async def _owner_id(site: OrchestrationHarness) -> str:
     async with site.database.read() as db:
         (row,) = await rows.fetch_all(db, stacks.TABLE.select())
     return str(row["user_id"])

@@ -14,7 +14,7 @@ from stackd.resources.registry import EXTERNAL, KINDS, is_same_type
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    ask,
+    call_service,
     for_test,
     resource,
     template_of,
@@ -101,8 +101,8 @@ def test_switching_between_two_supplied_files_applies_the_new_one(
 
 
 def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness) -> None:
-    image_name = ask(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
-    network_name = ask(site, "GET", f"/network/v2.0/networks/{NETWORK}")["network"]["name"]
+    image_name = call_service(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    network_name = call_service(site, "GET", f"/network/v2.0/networks/{NETWORK}")["network"]["name"]
     by_name = template_of(
         disk=resource("OS::Cinder::Volume", size=1, image=image_name),
         port=resource("OS::Neutron::Port", network=network_name),

@@ -12,7 +12,7 @@ from core.real import RealEnv
 from sim.block.write_amplification import amplification
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
-from volume.block_address import place_of
+from volume.block_address import address_of
 from volume.contract import BLOCK_BYTES
 from volume.extent_map import ExtentMap
 from volume.keys import MemoryKeys
@@ -30,7 +30,7 @@ def random_map(gib: int, granule: int) -> ExtentMap:
     order = np.random.default_rng(1).permutation(gib * GIB_BLOCKS // granule)
     per_object = 1008 // granule
     for number, extent in enumerate(order.tolist()):
-        where = place_of(1 + number // per_object, number % per_object * granule)
+        where = address_of(1 + number // per_object, number % per_object * granule)
         extents.assign(extent * granule, granule, where)
     return extents
 
