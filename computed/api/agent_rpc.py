@@ -65,9 +65,9 @@ class HostCalls:
         for depth in range(METADATA_DEEP):
             route_list.append(Route("GET", path, guests, self.metadata))
             path += f"/{{s{depth}}}"
-        admin_pass_route = "/metadata/{port_id}/openstack/{version}/password"
-        route_list.append(Route("GET", admin_pass_route, guests, self.password))
-        route_list.append(Route("POST", admin_pass_route, guests, self.set_password, 200))
+        credential_route = "/metadata/{port_id}/openstack/{version}/password"
+        route_list.append(Route("GET", credential_route, guests, self.password))
+        route_list.append(Route("POST", credential_route, guests, self.set_password, 200))
         return route_list
 
     async def wanted(self, call: ApiRequest) -> ApiResponse:
