@@ -44,7 +44,7 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
     on_host = sa.or_(SERVERS.c.host == old, SERVERS.c.old_host == old), SERVERS.c.deleted_us == 0
     if SERVERS.name in table_names and await rows.count(db, SERVERS, *on_host):
         way = "shelve them (`openstack server shelve`), and unshelve them under the new name"
-        raise Conflict("InUse", f"servers are on {old}: {way}")
+        raise Conflict("InUse", f"host {old} still has servers: {way}")
     if ATTACHMENTS.name in table_names and await rows.count(
         db, ATTACHMENTS, ATTACHMENTS.c.host == old
     ):
@@ -52,7 +52,7 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
     for table, column, end in _columns(table_names):
         if await rows.count(db, table, column == new + end):
             raise Conflict(
-                "NameTaken", f"this cloud knows another host as {new}: choose another name"
+                "NameTaken", f"another host is already named {new}: choose a different name"
             )
 
 

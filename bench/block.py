@@ -130,7 +130,7 @@ def _wait_for(socket: Path) -> None:
     deadline = time.monotonic() + START_S
     while not socket.exists():
         if time.monotonic() > deadline:
-            raise Unavailable("NotStarted", f"nobody listens at {socket}")
+            raise Unavailable("NotStarted", f"no server is listening on {socket}")
         time.sleep(0.02)
 
 

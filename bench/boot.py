@@ -69,7 +69,7 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
 async def _id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
     resource = await cloud.named(path, kind, name)
     if resource is None:
-        raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
+        raise NotFound("NoSuchThing", f"{name} was not found in the cloud's {kind}")
     return str(resource["id"])
 
 

@@ -31,9 +31,9 @@ START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 20.0
 
 PROXY_PIPELINE = (
-    "catch_errors gatekeeper healthcheck proxy-logging cache listing_formats container_sync bulk "
-    "tempurl ratelimit tempauth copy container-quotas account-quotas slo dlo versioned_writes "
-    "symlink proxy-logging proxy-server"
+    "catch_errors gatekeeper healthcheck proxy-logging cache listing_formats container_sync "
+    "bulk tempurl ratelimit tempauth copy container-quotas account-quotas slo dlo "
+    "versioned_writes symlink proxy-logging proxy-server"
 )
 FILTERS = {
     "catch_errors": "catch_errors",

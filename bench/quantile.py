@@ -15,7 +15,7 @@ def quantile(ordered: Sequence[float], share: float) -> float:
     if not ordered:
         return 0.0
     if not 0 <= share <= 1:
-        raise ValueError("a share is between 0 and 1")
+        raise ValueError("share must be between 0 and 1")
     return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
 
 

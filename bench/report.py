@@ -85,13 +85,16 @@ def setting(seconds: float, rounds: int, **more: Any) -> dict[str, Any]:
 def show(report: Report) -> None:
     """Print the report as tables on a terminal, or as plain lines otherwise."""
     if report.setting.get("file_system") in MEMORY_FILE_SYSTEMS:
-        print("The data lies in memory here: choose a directory on a disk with --scratch.\n")
+        print(
+            "The data is on an in-memory file system: choose a directory on a disk with "
+            "--scratch.\n"
+        )
     if report.verdicts:
         heads = ["ratio", "through", "ours", "theirs", "ratio", "floor", ""]
-        show_table(f"Beside {report.peer}, in this run", heads, verdict_rows(report.verdicts))
+        show_table(f"Compared with {report.peer} in this run", heads, verdict_rows(report.verdicts))
     if report.shares:
-        heads = ["part of what the machine could do", "through", "ours", "at most", "part"]
-        show_table("Beside the machine's ceilings", heads, share_rows(report.shares))
+        heads = ["share of the machine's limit", "through", "ours", "at most", "part"]
+        show_table("Compared with the machine's limits", heads, share_rows(report.shares))
     for target in report.memory:
         rows = figure_rows(report, target)
         if rows:

@@ -106,7 +106,7 @@ class ResponseParser:
         end = data.find(b"\r\n\r\n")
         if end < 0 or end > HEAD_BYTES_MAX:
             if len(data) > HEAD_BYTES_MAX:
-                raise BadResponse("the head is too long")
+                raise BadResponse("the response headers are too long")
             self._held = data
             return b""
         self._read_head(data[:end])
@@ -165,7 +165,7 @@ class ResponseParser:
     def _read_line(self, line: bytes) -> None:
         if self._state == CHUNK_END:
             if line:
-                raise BadResponse("a chunk is longer than it says")
+                raise BadResponse("a chunk is longer than its declared size")
             self._state = CHUNK_SIZE
         elif self._state == CHUNK_SIZE:
             digits = line.partition(b";")[0].strip()

@@ -119,17 +119,17 @@ class SmallWork:
         if response.status != 200:
             return f"GET answered {response.status}"
         if len(response.body) != self._size:
-            return "GET of a wrong length"
+            return "GET returned the wrong length"
         if self._size > COMPARED_BYTES_MAX and number % COMPARED_EVERY:
             return None
-        return None if response.body == self._body(number) else "GET of wrong bytes"
+        return None if response.body == self._body(number) else "GET returned wrong bytes"
 
     def _check_head(self, number: int, response: Answer) -> str | None:
         del number
         if response.status != 200:
             return f"HEAD answered {response.status}"
         good = self._length_line in response.head.lower() + b"\r\n"
-        return None if good else "HEAD of a wrong length"
+        return None if good else "HEAD returned the wrong length"
 
     def _check_delete(self, number: int, response: Answer) -> str | None:
         del number
@@ -205,7 +205,7 @@ class ListingWork:
             names = min(page_max, len(self._names) - first)
             last = self._names[first + names - 1].encode()
             if page.body.count(self._target.name_mark) != names or last not in page.body:
-                raise Failed("LIST of wrong names")
+                raise Failed("LIST returned wrong names")
         return page
 
 

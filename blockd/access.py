@@ -59,7 +59,7 @@ def target_project_id(context: RequestContext) -> str:
     """Return the project ID in the path (`target_id`), or raise a 400 Fault."""
     project_id = context.variables["target_id"]
     if not PROJECT.fullmatch(project_id):
-        raise Fault(400, f"'{project_id[:80]}' is not the id of a project.")
+        raise Fault(400, f"'{project_id[:80]}' is not a valid project ID.")
     return project_id
 
 

@@ -43,7 +43,8 @@ def over_quota(resource: str, *, wanted: int, used: int, limit: int) -> Fault:
     """Return the 413 Fault for a request that would exceed a quota."""
     return Fault(
         413,
-        f"Requested {resource} exceed the allowed quota: requested {wanted}, used {used}, limit {limit}.",
+        f"Requested {resource} exceed the allowed quota: requested {wanted}, used {used}, "
+        f"limit {limit}.",
         headers=(("Retry-After", "0"),),
     )
 

@@ -54,5 +54,5 @@ def load(path: Path) -> Settings:
     except msgspec.MsgspecError as error:
         raise Corrupt("BadSettings", f"{path}: {error}") from None
     if settings.backup_target is not None and open_to_others:
-        raise Corrupt("OpenSecrets", f"{path} can be read by others: chmod 600 it")
+        raise Corrupt("OpenSecrets", f"{path} is readable by other users: run chmod 600 on it")
     return settings

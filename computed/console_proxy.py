@@ -83,13 +83,13 @@ class ConsoleProxy:
     async def _join(self, kind: str, token: str, client: WebSocket) -> None:
         """Relay data between a client and a guest console until either side disconnects."""
         if self._joined[token] >= JOINED_MAX:
-            await client.close(websocket.LATER, "the console is open too often")
+            await client.close(websocket.LATER, "the console has too many connections")
             return
         self._joined[token] += 1
         try:
             row = await consoles.entry_of(self._service, token)
             if row is None or row["kind"] != kind:
-                raise NotFound("NoConsole", "the token opens no such console")
+                raise NotFound("NoConsole", "the token is not valid for this console")
             identity = msgspec.convert(row["identity"], Identity)
             self._check(identity)
             daemons = self._service.daemons
@@ -99,7 +99,7 @@ class ConsoleProxy:
                 )
         except RingstackError as error:
             log.info("a console ends: %s", error.message)
-            await client.close(websocket.REFUSED, "the token opens no console now")
+            await client.close(websocket.REFUSED, "the console for this token is not available")
         finally:
             self._joined[token] -= 1
             self._joined += Counter()  # Drop tokens whose count is zero.
@@ -107,7 +107,7 @@ class ConsoleProxy:
     def _check(self, identity: Identity) -> None:
         """Raise Refused if the login that opened the console has been revoked."""
         if self._is_revoked(identity):
-            raise Refused("Revoked", "whoever opened it may not any more")
+            raise Refused("Revoked", "the login that opened the console was revoked")
 
     async def _watch(self, identity: Identity) -> None:
         while True:

@@ -45,7 +45,7 @@ async def serve(options: argparse.Namespace) -> None:
         for fake in fakes:
             if server_id in fake.machines:
                 return fake
-        raise NotFound("NoMachine", "there is no such machine")
+        raise NotFound("NoMachine", "there is no such guest")
 
     link = ServiceLink.to_api(env, installation)
     rpc_listener = await listen(env, installation, names, AgentRpc(env, holder))

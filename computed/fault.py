@@ -38,10 +38,10 @@ def absent(resource_type: str, name: str) -> Fault:
 
 def not_built(feature: str) -> Fault:
     """Return a 501 fault for a documented feature that is not implemented."""
-    return Fault(501, f"{feature} is not built.")
+    return Fault(501, f"{feature} is not supported.")
 
 
-def error_message(body: Any, otherwise: str = "The request was refused.") -> str:
+def error_message(body: Any, otherwise: str = "The request was rejected.") -> str:
     """Extract the message from another service's error body, in any API's format."""
     while isinstance(body, dict):
         if isinstance(body.get("message"), str):

@@ -19,7 +19,7 @@ TRIED_BYTES_MAX = 256 * 1024  # Trying every bit of a file this large takes most
 
 def with_sum(data: bytes) -> bytes:
     """Return an encoded JSON object with its `sum` field appended."""
-    assert data.endswith(b"}"), "it is an object"
+    assert data.endswith(b"}"), "the data must be a JSON object"
     return data[:-1] + _tail_of(data)
 
 

@@ -40,9 +40,9 @@ def check_data_format(document: bytes, source: str) -> int:
     if version > DATA_FORMAT:
         raise Refused(
             "NewerDataFormat",
-            f"{source} has data format {version}, but this release supports only formats up to "
-            f"{DATA_FORMAT}. Install the newer release again, or restore a complete backup from "
-            "before the upgrade (see docs/operations/upgrade.md)",
+            f"{source} has data format {version}, but this release supports only formats up "
+            f"to {DATA_FORMAT}. Install the newer release again, or restore a complete backup "
+            "from before the upgrade (see docs/operations/upgrade.md)",
         )
     return version
 
@@ -50,6 +50,6 @@ def check_data_format(document: bytes, source: str) -> int:
 def describe_mismatch(peer: str, version: int) -> str:
     """Return the error message for a peer node that uses another data format."""
     return (
-        f"{peer} uses data format {version}, but this node uses format {DATA_FORMAT}. "
-        "Install the same release on all nodes (see docs/operations/upgrade.md)"
+        f"{peer} uses data format {version}, but this node uses format {DATA_FORMAT}. Install "
+        "the same release on all nodes (see docs/operations/upgrade.md)"
     )

@@ -218,7 +218,7 @@ class Installation:
         """
         path = self.data / SECRETS
         if path.exists() and path.stat().st_mode & 0o077:
-            raise Corrupt("OpenSecrets", f"{path} can be read by others: chmod 600 it")
+            raise Corrupt("OpenSecrets", f"{path} is readable by other users: run chmod 600 on it")
         return self._load(SECRETS, Secrets)
 
     def _load(self, name: str, kind: type[T]) -> T:
@@ -230,7 +230,8 @@ class Installation:
         except FileNotFoundError:
             raise NotFound(
                 "NoInstallation",
-                f"there is no cloud in {self.data}: `ringstack up` makes one, `--data DIR` names another",
+                f"there is no cloud in {self.data}: run `ringstack up` to create one, or use "
+                "`--data DIR` to select another directory",
             ) from None
         except msgspec.MsgspecError as error:
             raise Corrupt("BadFile", f"{path}: {error}") from None

@@ -110,9 +110,9 @@ class Faults:
             return
         time.sleep(fault.delay_s)
         if fault.broken:
-            raise OSError(errno.EIO, "a fault test wants this")
+            raise OSError(errno.EIO, "injected by a fault test")
         if fault.full and writing:
-            raise OSError(errno.ENOSPC, "a fault test wants this")
+            raise OSError(errno.ENOSPC, "injected by a fault test")
 
 
 class FaultyDisk(msgspec.Struct, frozen=True):

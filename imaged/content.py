@@ -246,4 +246,4 @@ class Contents:
 
 def too_large(size_max: int) -> Refused:
     """Return the error for an image that exceeds the size limit."""
-    return Refused("TooLarge", f"an image has at most {size_max} bytes here")
+    return Refused("TooLarge", f"the maximum image size is {size_max} bytes")

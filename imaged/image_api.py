@@ -145,7 +145,7 @@ class ImageAPI:
             row = await self._row(db, image_id)
             if row["status"] != states.QUEUED or row["task_id"]:
                 raise Conflict(
-                    "NotQueued", f"Image {image_id} has contents, or is being given some."
+                    "NotQueued", f"Image {image_id} already has data, or an upload is in progress."
                 )
             content_columns = columns(Digests().stored())
             await images.move(db, row, states.ACTIVE, self._library.now_us(), **content_columns)

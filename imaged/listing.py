@@ -127,7 +127,8 @@ def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
     for name, direction in zip(names, directions, strict=True):
         if name not in keys:
             raise bad_request(
-                f"Invalid sort key: {name[:80]}. It must be one of the following: {', '.join(keys)}."
+                f"Invalid sort key: {name[:80]}. It must be one of the following: "
+                f"{', '.join(keys)}."
             )
         if direction not in {"asc", "desc"}:
             raise bad_request(f"Invalid sort direction: {direction[:80]}")

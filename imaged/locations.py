@@ -80,7 +80,9 @@ async def begin(
     if row["status"] != states.QUEUED or row["task_id"]:
         raise conflict("Only images with status queued can be given a location.")
     if row["container_format"] != "bare" or row["disk_format"] != "raw":
-        raise bad_request("A volume makes a bare, raw image.")
+        raise bad_request(
+            "An image created from a volume must have container format bare and disk format raw."
+        )
     now_us = library.now_us()
     task_input = {"image_id": row["id"], "loc_url": source.url, "validation_data": validation}
     task = tasks.new_row(
@@ -145,7 +147,7 @@ async def adopt(library: Service, job: Row) -> Finish:
 
 async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
     """Mark the image as killed and record the reason in its task."""
-    log.warning("image %s does not get its contents: %s", job["subject_id"], reason)
+    log.warning("could not populate image %s: %s", job["subject_id"], reason)
     now_us = library.now_us()
     await tasks.finish(db, job["parameters"]["task_id"], now_us, message=reason)
     row = await images.get(db, job["subject_id"])
@@ -208,7 +210,7 @@ def form_of(row: Row, *, again: bool = False) -> str:
 def _why_not(row: Row) -> str:
     if bootable(row["disk_format"], row["container_format"]) in CONVERTED and not installed():
         return INSTALL
-    return "The image has no form that a volume could begin from."
+    return "The image has no boot form from which a volume can be created."
 
 
 def boot_location(row: Mapping[str, Any]) -> Location | None:

@@ -32,7 +32,9 @@ def check_rules(rules: Iterable[PropertyRule]) -> None:
         try:
             re.compile(rule.pattern)
         except re.error as error:
-            raise ValueError(f"{rule.pattern!r} is no regular expression: {error}") from None
+            raise ValueError(
+                f"{rule.pattern!r} is not a valid regular expression: {error}"
+            ) from None
 
 
 def may(rules: Sequence[PropertyRule], verb: str, name: str, roles: Iterable[str]) -> bool:

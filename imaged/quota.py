@@ -49,6 +49,6 @@ def check(limits: Mapping[str, int], used: Mapping[str, int], resource: str, mor
     if limit >= 0 and used[resource] + more > limit:
         raise Fault(
             413,
-            f"Project is over its limit for {resource}: it has {used[resource]} and asks for {more} more,"
-            f" of {limit}.",
+            f"Project is over its limit for {resource}: {used[resource]} used, {more} more "
+            f"requested, limit {limit}.",
         )

@@ -17,8 +17,8 @@ METADEF_ADMIN = "rule:metadef_admin"
 MEMBER = "role:member and project_id:%(project_id)s"
 READER = "role:reader and project_id:%(project_id)s"
 SEEN = (
-    "(project_id:%(project_id)s or project_id:%(member_id)s or 'community':%(visibility)s or"
-    " 'public':%(visibility)s or 'shared':%(visibility)s)"
+    "(project_id:%(project_id)s or project_id:%(member_id)s or 'community':%(visibility)s or "
+    "'public':%(visibility)s or 'shared':%(visibility)s)"
 )
 # The cloud's services act for all projects, even if the operator redefines the image administrator
 # rule.

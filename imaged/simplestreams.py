@@ -42,13 +42,13 @@ def document(raw: bytes) -> dict[str, Any]:
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
         raise bad("it is not JSON") from None
     if not isinstance(body, dict) or body.get("format") not in {INDEX, PRODUCTS}:
-        raise bad("it is neither an index nor a list of products")
+        raise bad("it is neither an index nor a product list")
     return body
 
 
 def bad(reason: str) -> Refused:
     """Return the error for an invalid Simple Streams document."""
-    return Refused("BadStream", f"this is no Simple Streams document: {reason}")
+    return Refused("BadStream", f"invalid Simple Streams document: {reason}")
 
 
 def root_of(url: str) -> str:
@@ -71,7 +71,7 @@ def inside(path: str) -> str:
     """Return the path if it stays below the mirror's root, otherwise raise Refused."""
     parts = path.split("/")
     if not path or path.startswith("/") or ".." in parts or ":" in path or "\\" in path:
-        raise bad(f"the path {path[:80]!r} leads elsewhere")
+        raise bad(f"the path {path[:80]!r} is outside the mirror root")
     return path
 
 

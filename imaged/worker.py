@@ -59,7 +59,7 @@ async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
     async with library.database.read() as db:
         row = await rows.by_id(db, images.TABLE, job["subject_id"])
     if row is None or row["status"] not in {*states.READABLE, states.DELETED}:
-        raise Refused("Gone", "the image is gone")
+        raise Refused("Gone", "the image no longer exists")
     virtual_size = await converter.convert(row)
 
     async def finish(db: Connection) -> None:

@@ -98,7 +98,7 @@ class DaemonMeasures:
                     rest, piece = await self._piece(wire.REST, wire.encode(rest))
                     pieces.append(piece)
         except TimeoutError:
-            raise Unavailable("NoAnswer", "the meter daemon does not answer") from None
+            raise Unavailable("NoAnswer", "the meter daemon did not respond in time") from None
         return msgspec.msgpack.decode(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
     async def _piece(self, operation: int, body: bytes) -> tuple[int, bytes]:
@@ -107,7 +107,7 @@ class DaemonMeasures:
         if frame.status == wire.FAILED:
             raise error_of(msgspec.msgpack.decode(frame.head, type=Failure))
         if frame.status == wire.BAD:
-            raise Refused("BadCall", "the meter daemon does not understand the request")
+            raise Refused("BadCall", "the meter daemon rejected the request as malformed")
         if frame.status != wire.OK:
-            raise Unavailable("NoAnswer", "the meter daemon does not answer")
+            raise Unavailable("NoAnswer", "the meter daemon failed to process the request")
         return msgspec.msgpack.decode(frame.head, type=int), bytes(frame.body)

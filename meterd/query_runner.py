@@ -36,5 +36,5 @@ class Searches:
             async with asyncio.timeout(self.most_s), turn, database.read() as db:
                 yield db
         except TimeoutError:
-            message = "The search takes too long: ask with fewer conditions, or less at a time."
+            message = "The search timed out: use fewer conditions or request fewer results."
             raise Unavailable("TooSlow", message) from None

@@ -80,7 +80,7 @@ class Calls:
             kind, verb = self._verbs[call.operation]
             argument = msgspec.msgpack.decode(call.body, type=kind)
         except (KeyError, msgspec.MsgspecError) as error:
-            log.warning("a malformed call was refused: %s", error)
+            log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
             return
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
@@ -90,10 +90,12 @@ class Calls:
         except RingstackError as error:
             self._refuse(connection, call, error)
         except TimeoutError:
-            self._refuse(connection, call, Unavailable("TooSlow", "this takes too long"))
+            self._refuse(connection, call, Unavailable("TooSlow", "the request timed out"))
         except Exception:
             log.exception("a call failed")
-            self._refuse(connection, call, Unavailable("Failed", "the meter daemon has failed"))
+            self._refuse(
+                connection, call, Unavailable("Failed", "internal error in the meter daemon")
+            )
         else:
             self._reply(connection, call, memoryview(reply))
         finally:
@@ -109,7 +111,9 @@ class Calls:
         None means that the requested remainder is no longer available.
         """
         if reply is None:
-            self._refuse(connection, call, Unavailable("Gone", "the rest of the answer has gone"))
+            self._refuse(
+                connection, call, Unavailable("Gone", "the remainder of the response has expired")
+            )
             return
         number = 0
         if len(reply) > FRAME_BYTES_MAX:

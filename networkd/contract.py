@@ -153,9 +153,11 @@ class Forwarding(msgspec.Struct, frozen=True):
         """Raise ValueError if a port range is invalid or the two ranges are incompatible."""
         for low, high in (self.outside_ports, self.inside_ports):
             if not 1 <= low <= high <= 65_535:
-                raise ValueError(f"{low} to {high} is no range of ports")
+                raise ValueError(f"{low} to {high} is not a valid port range")
         if not self.has_single_target and self.inner(self.outside_ports[1]) != self.inside_ports[1]:
-            raise ValueError("the inner range must be one port, or as long as the outer one")
+            raise ValueError(
+                "the internal range must be a single port or the same size as the external range"
+            )
 
 
 class Router(msgspec.Struct, frozen=True):

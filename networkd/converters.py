@@ -68,9 +68,9 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
         if not isinstance(value, str):
             raise wrong(name, value, "is not a valid string")
         if not least <= len(value) <= most:
-            raise wrong(name, value, f"has not {least} to {most} characters")
+            raise wrong(name, value, f"must have {least} to {most} characters")
         if "\0" in value or any("\ud800" <= character <= "\udfff" for character in value):
-            raise wrong(name, value, "holds a character that is not allowed")
+            raise wrong(name, value, "contains an invalid character")
         return value
 
     return convert
@@ -86,7 +86,7 @@ def plain(most: int = 255) -> Convert:
     def convert(value: Any, name: str) -> str:
         string: str = inner(value, name)
         if CONTROL.search(string):
-            raise wrong(name, value, "holds a control character")
+            raise wrong(name, value, "contains a control character")
         return string
 
     return convert
@@ -205,7 +205,7 @@ def dns_name(value: Any, name: str) -> str:
     hostname: str = plain(255)(value, name)
     labels = hostname.removesuffix(".").split(".")
     if hostname and not all(LABEL.fullmatch(label) for label in labels):
-        raise wrong(name, value, "is not a valid name of the DNS")
+        raise wrong(name, value, "is not a valid DNS name")
     return hostname.lower()
 
 
@@ -213,7 +213,7 @@ def dns_domain(value: Any, name: str) -> str:
     """Validate a DNS domain, which must be empty or end with a dot."""
     domain = dns_name(value, name)
     if domain and not domain.endswith("."):
-        raise wrong(name, value, "is not a fully qualified name: it ends without a dot")
+        raise wrong(name, value, "is not a fully qualified name: it must end with a dot")
     return domain
 
 

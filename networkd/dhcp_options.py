@@ -128,7 +128,7 @@ def number(name: str, version: int) -> int:
         if version == 6 or code != MESSAGE_TYPE:
             return code
     if name.lower() not in NAMES[version]:
-        raise ValueError(f"{name[:80]!r} is no DHCP option of IPv{version}")
+        raise ValueError(f"{name[:80]!r} is not a valid IPv{version} DHCP option")
     return NAMES[version][name.lower()]
 
 

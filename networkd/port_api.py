@@ -346,9 +346,9 @@ def _check_dns_name(port: Row, binding: Binding) -> None:
     if port["dns_name"] not in {"", binding.hostname}:
         raise in_use(
             "PortNotUsableDNS",
-            f"Port {port['id']} not usable for instance {binding.device_id}. Value"
-            f" {port['dns_name']} assigned to dns_name attribute does not match instance's"
-            f" hostname {binding.hostname}",
+            f"Port {port['id']} not usable for instance {binding.device_id}. Value "
+            f"{port['dns_name']} assigned to dns_name attribute does not match instance's "
+            f"hostname {binding.hostname}",
         )
 
 
@@ -362,7 +362,8 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
     if len(fitting) > 1:
         raise in_use(
             "NoUniqueMatch",
-            f"Multiple security groups found matching '{name[:80]}'. Use an ID to be more specific.",
+            f"Multiple security groups found matching '{name[:80]}'. Use an ID to be more "
+            "specific.",
         )
     return str(fitting[0])
 

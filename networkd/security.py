@@ -48,8 +48,8 @@ def protocol(value: Any, name: str) -> str | None:
         return str(int(text))
     del name
     raise bad(
-        f"Security group rule protocol {str(value)[:80]} not supported. Only protocol values"
-        f" {sorted(NUMBERS)} and integer representations [0 to 255] are supported.",
+        f"Security group rule protocol {str(value)[:80]} not supported. Only protocol values "
+        f"{sorted(NUMBERS)} and integer representations [0 to 255] are supported.",
         "SecurityGroupRuleInvalidProtocol",
     )
 
@@ -72,8 +72,8 @@ def ethertype(value: Any, name: str) -> str:
     if normalised is None:
         del name
         raise bad(
-            f"Security group rule for ethertype '{str(value)[:80]}' not supported. Allowed values are"
-            " ['IPv4', 'IPv6'].",
+            f"Security group rule for ethertype '{str(value)[:80]}' not supported. Allowed "
+            "values are ['IPv4', 'IPv6'].",
             "SecurityGroupRuleInvalidEtherType",
         )
     return normalised
@@ -121,7 +121,8 @@ def check(rule: Mapping[str, Any]) -> None:
         if net.version != version:
             raise _bad(
                 "RuleParameterConflict",
-                f"Conflicting value ethertype {rule['ethertype']} for CIDR {rule['remote_ip_prefix']}",
+                f"Conflicting value ethertype {rule['ethertype']} for CIDR "
+                f"{rule['remote_ip_prefix']}",
             )
     _check_ports(kind, rule["port_range_min"], rule["port_range_max"])
 
@@ -138,7 +139,8 @@ def _check_ports(kind: str | None, low: int | None, high: int | None) -> None:
     elif kind not in WITH_PORTS:
         raise _bad(
             "InvalidProtocolForPort",
-            f"Invalid protocol {kind} for port range, only supported for TCP, UDP, UDPLITE, SCTP and DCCP.",
+            f"Invalid protocol {kind} for port range, only supported for TCP, UDP, UDPLITE, "
+            "SCTP and DCCP.",
         )
     elif low is None or high is None or low > high:
         raise _bad(
@@ -158,7 +160,8 @@ def _check_icmp(low: int | None, high: int | None) -> None:
     if low is None:
         raise _bad(
             "MissingIcmpType",
-            f"ICMP code (port-range-max) {high} is provided but ICMP type (port-range-min) is missing.",
+            f"ICMP code (port-range-max) {high} is provided but ICMP type (port-range-min) is "
+            "missing.",
         )
 
 

@@ -112,7 +112,9 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
     try:
         public.verify(signed.signature, signed_payload(data))
     except InvalidSignature:
-        raise Corrupt("BadSignature", "the keeper has not signed this list of nodes") from None
+        raise Corrupt(
+            "BadSignature", "the primary node has not signed this membership list"
+        ) from None
     return signed
 
 
@@ -169,7 +171,9 @@ def _load_key(path: Path) -> Ed25519PrivateKey:
     try:
         key = load_pem_private_key(path.read_bytes(), None)
     except FileNotFoundError:
-        raise Refused("NotKeeper", f"{path} is not here: this is the keeper's work") from None
+        raise Refused(
+            "NotKeeper", f"{path} is not here: this operation must run on the primary node"
+        ) from None
     except ValueError as error:
         raise Corrupt("BadKey", f"{path}: {error}") from None
     if not isinstance(key, Ed25519PrivateKey):

@@ -101,7 +101,7 @@ class RingFiles:
             with self._store.locked():  # A new target may be set concurrently.
                 if self._store.goal() == goal:
                     self._store.end_goal()
-                    log.info("the ring has reached its goal with epoch %d", newest.number)
+                    log.info("the ring reached its target at epoch %d", newest.number)
         return following
 
 
@@ -112,7 +112,7 @@ async def conduct(conductor: Conductor) -> None:
         try:
             last = await conductor.step()
         except (RingstackError, OSError) as error:
-            log.warning("the ring cannot go on now: %s", error)
+            log.warning("cannot advance the ring change: %s", error)
         idle = last is None or last.idle
         await asyncio.sleep(IDLE_EVERY_S if idle else ACTIVE_EVERY_S)
 

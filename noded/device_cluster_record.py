@@ -75,8 +75,9 @@ def device_in_newer_ring(installation: Installation) -> Device | None:
 def older_than(installation: Installation, device: Device) -> str:
     """Return the error message for a data directory older than its devices' ring."""
     return (
-        f"{installation.data} is older than the ring on its devices, where this machine is {device.node}: "
-        f"start it so (`ringstack up --name {device.node} --zone {device.zone}`), or put back a later copy"
+        f"{installation.data} is older than the ring on its devices, which lists this machine "
+        f"as {device.node}: start it with that name (`ringstack up --name {device.node} "
+        f"--zone {device.zone}`), or put back a newer backup"
     )
 
 
@@ -106,11 +107,14 @@ def take_newer(installation: Installation) -> None:
                 if others and not trust.exists and (is_newer or len(nodes) > 1):
                     raise Refused(
                         "OlderThanCluster",
-                        f"{installation.data} is a copy from before other machines joined, and the devices here belong to a "
-                        f"cluster with {', '.join(others)}: put back a later copy, which has a directory `identity`",
+                        f"{installation.data} is a copy from before other machines joined, "
+                        f"but the local devices belong to a cluster with {', '.join(others)}: "
+                        "put back a newer backup that contains the `identity` directory",
                     )
                 if is_newer:
-                    log.warning("%s knows ring %d, which is newer than ours", path, ring.number)
+                    log.warning(
+                        "%s has ring %d, which is newer than the local ring", path, ring.number
+                    )
                     store.store(ring)
             if trust.exists and (path / ROSTER).exists():
                 signed = (path / ROSTER).read_bytes()
@@ -120,7 +124,7 @@ def take_newer(installation: Installation) -> None:
 
                     take_roster(trust, store, signed)
         except (Corrupt, Conflict, OSError) as error:
-            log.warning("%s tells nothing of the cluster: %s", path, error)
+            log.warning("cannot read cluster information from %s: %s", path, error)
 
 
 def copy_membership_to_devices(installation: Installation, data: bytes) -> None:
@@ -132,7 +136,7 @@ def copy_membership_to_devices(installation: Installation, data: bytes) -> None:
             if not target.exists() or decode_signed(target.read_bytes()).roster.version < version:
                 write_durably(target, data)
         except (RingstackError, OSError) as error:
-            log.warning("%s does not keep the list of nodes: %s", path, error)
+            log.warning("cannot write the membership list to %s: %s", path, error)
 
 
 async def copy_membership_forever(installation: Installation, trust: Trust) -> None:

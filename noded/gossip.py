@@ -96,7 +96,7 @@ class Gossip:
                 self._start_membership_push(member)
             # For example a full disk, which must not stop repair.
             elif isinstance(result, OSError):
-                log.warning("what node %s has cannot be kept here: %s", member.name, result)
+                log.warning("cannot store the state received from node %s: %s", member.name, result)
             elif result is not None:
                 raise result
 
@@ -139,7 +139,7 @@ class Gossip:
         is_keeper = self._trust.roster().keeper == self._node
         changed = await self._env.offload(lambda: self._keys.take(keys, is_keeper=is_keeper))
         if changed:
-            log.info("keys of %s from node %s", ", ".join(changed), name)
+            log.info("received %s keys from node %s", ", ".join(changed), name)
         self._compared[name] = remote_digest, self._keys.digest()
 
     async def _take_roster(self, data: bytes) -> None:
@@ -162,7 +162,7 @@ class Gossip:
             async with asyncio.timeout(TELL_S):
                 await join_client.push_membership(member.address, pem, signed)
         except (RingstackError, TimeoutError) as error:
-            log.debug("node %s is not told the list of nodes: %s", member.name, error)
+            log.debug("failed to send the membership list to node %s: %s", member.name, error)
         await asyncio.sleep(TELL_EVERY_S)
 
     def _take_epoch(self, data: bytes, name: str) -> None:
@@ -201,7 +201,9 @@ def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
         if signed.roster.version > trust.roster().version:
             write_durably(trust.directory / ROSTER, data)
             log.info(
-                "list of nodes %d: %d nodes", signed.roster.version, len(signed.roster.members)
+                "membership list version %d: %d nodes",
+                signed.roster.version,
+                len(signed.roster.members),
             )
 
 
@@ -216,7 +218,7 @@ async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
         async with asyncio.timeout(CALL_S):
             reply = await link.ask(operation, 0, b"", body)
     except TimeoutError:
-        raise Unavailable("NoAnswer", f"{link.address} does not answer") from None
+        raise Unavailable("NoAnswer", f"{link.address} did not respond") from None
     if reply.status == wire.OK:
         return bytes(reply.body)
     if reply.status == wire.REFUSED:

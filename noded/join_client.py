@@ -46,7 +46,7 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
         await asyncio.sleep(AGAIN_S)
     pem = _body(reply)
     if certificate_authority.fingerprint(pem) != fingerprint:
-        raise Refused("OtherCluster", f"the cloud at {address} is not the one of the token")
+        raise Refused("OtherCluster", f"the cloud at {address} does not match the join token")
     return pem
 
 
@@ -67,7 +67,7 @@ async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.
         if reply.status != wire.ELSEWHERE:
             return wire.decode(_body(reply), wire.JoinResponse)
         address = bytes(reply.body).decode().removeprefix("tls:")
-    raise Unavailable("NoKeeper", "the nodes do not agree on who the keeper is; try again")
+    raise Unavailable("NoKeeper", "the nodes disagree on the primary node; try again")
 
 
 async def push_membership(address: str, pem: bytes, signed: bytes) -> None:
@@ -97,7 +97,7 @@ def _body(reply: Frame) -> bytes:
     if reply.status == wire.REFUSED:
         refusal = wire.decode(reply.body, wire.ErrorReply)
         raise Conflict(refusal.code, refusal.message)
-    raise Unavailable("NoAnswer", "the node does not let machines join now; try again")
+    raise Unavailable("NoAnswer", "the node is not accepting join requests; try again")
 
 
 async def _call(address: str, operation: int, body: bytes, context: ssl.SSLContext) -> Frame:
@@ -114,7 +114,7 @@ async def _call(address: str, operation: int, body: bytes, context: ssl.SSLConte
     except ssl.SSLCertVerificationError as error:
         raise Refused("OtherCluster", f"{address}: {error.verify_message}") from None
     except (OSError, TimeoutError, asyncio.IncompleteReadError, Corrupt) as error:
-        raise Unavailable("NoAnswer", f"no answer from {address}: {describe(error)}") from None
+        raise Unavailable("NoAnswer", f"no response from {address}: {describe(error)}") from None
     return Frame(
         head.call,
         head.operation,

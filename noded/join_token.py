@@ -43,7 +43,7 @@ def decode_token(text: str) -> tuple[bytes, bytes]:
     except (ValueError, binascii.Error):
         data = b""
     if not text.strip().startswith(PREFIX) or len(data) != FINGERPRINT_BYTES + SECRET_BYTES:
-        raise Refused("BadToken", "this is not a token of `ringstack node token`")
+        raise Refused("BadToken", "this is not a token created by `ringstack node token`")
     return data[:FINGERPRINT_BYTES], data[FINGERPRINT_BYTES:]
 
 
@@ -55,7 +55,7 @@ def store(directory: Path, secret: bytes, *, until_us: int, now_us: int) -> None
     """
     unexpired = [token for token in _load(directory) if token.until_us > now_us]
     if len(unexpired) >= TOKENS_MAX:
-        raise Refused("TooManyTokens", "there are too many tokens that nobody has used")
+        raise Refused("TooManyTokens", "there are too many unused join tokens")
     _store(directory, [*unexpired, StoredToken(_digest(secret), until_us)])
 
 
@@ -64,7 +64,7 @@ def check(directory: Path, secret: bytes, now_us: int) -> None:
     digest = _digest(secret)
     matches = [token for token in _load(directory) if hmac.compare_digest(token.digest, digest)]
     if not any(token.until_us > now_us for token in matches):
-        raise Refused("BadToken", "the token is unknown, used or too old: make another one")
+        raise Refused("BadToken", "the token is unknown, already used or too old: create a new one")
 
 
 def use(directory: Path, secret: bytes) -> None:

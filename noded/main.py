@@ -120,9 +120,9 @@ def welcome(rings: RingStore, nodes: set[str]) -> bool:
     """
     try:
         if rings.has_draft() and rings.take_back(nodes):
-            log.warning("devices of nodes that were lost are back: see `ringstack ring plan`")
+            log.warning("devices of nodes declared lost have returned: see `ringstack ring plan`")
     except RingstackError as error:
-        log.warning("devices that are back are not staged yet: %s", error.message)
+        log.warning("failed to stage the returned devices: %s", error.message)
         return False
     return True
 

@@ -93,7 +93,8 @@ def roster_of(installation: Installation) -> Membership:
         return decode_signed((installation.identity / ROSTER).read_bytes()).roster
     except FileNotFoundError:
         raise Refused(
-            "NoCluster", "this cloud lives on one machine: `ringstack up --cluster-listen` opens it"
+            "NoCluster",
+            "this is a single-node cloud: run `ringstack up --cluster-listen` to enable clustering",
         ) from None
 
 
@@ -103,7 +104,10 @@ def require_primary(installation: Installation) -> None:
     if installation.config().node != roster.keeper:
         member = roster.member(roster.keeper)
         where = "" if member is None else f" at {member.address}"
-        raise Refused("NotKeeper", f"this is the keeper's work: ask node {roster.keeper}{where}")
+        raise Refused(
+            "NotKeeper",
+            f"this operation must run on the primary node: use node {roster.keeper}{where}",
+        )
 
 
 def require_newest(roster: Membership, epoch: Epoch | None) -> None:
@@ -117,8 +121,9 @@ def require_newest(roster: Membership, epoch: Epoch | None) -> None:
     if unlisted:
         raise Refused(
             "OldList",
-            f"this node's list of nodes lacks {', '.join(unlisted)}, which the ring names: it is an older copy. "
-            "Wait until one of them has told the newer one",
+            "this node's membership list is out of date: the ring includes "
+            f"{', '.join(unlisted)}, but the list does not. Wait until one of those nodes "
+            "sends the newer list",
         )
 
 
@@ -142,7 +147,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
             raise Refused("OtherDataFormat", text)
         epoch = store.current()
         if epoch is None:
-            raise Refused("NoRing", "the keeper has no ring yet")
+            raise Refused("NoRing", "the primary node has no ring yet")
         roster = roster_of(installation)
         require_newest(roster, epoch)
         keys = key_files(installation)
@@ -202,7 +207,7 @@ def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
     """Return the staged ring with a new node's devices, replacing any earlier attempt's."""
     member = application.member
     if devices_of(epoch.devices, member.name):
-        raise Conflict("NodeHasDevices", f"the ring has devices of a node {member.name} already")
+        raise Conflict("NodeHasDevices", f"the ring already has devices for node {member.name}")
     for device in devices_of(draft.devices, member.name):
         draft = draft.without_device(device.id)
     used_ids = [device.id for device in (*draft.devices, *draft.lost, *epoch.devices)]
@@ -238,7 +243,8 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
         if epoch is None or epoch.joint or store.goal() is not None:
             raise Conflict(
                 "RingChanges",
-                "the ring is being changed: wait for the end (`ringstack ring status`), or turn back (`ringstack ring abort`)",
+                "the ring is being changed: wait for the change to finish (`ringstack ring "
+                "status`), or abort it (`ringstack ring abort`)",
             )
         member = roster.member(name)
         if member is not None and member.address != address:
@@ -303,14 +309,15 @@ def remove(
         if coming and not (holding or lost):
             raise Conflict(
                 "NodeGetsData",
-                f"a change of the ring is under way that gives data to node {name}: remove its devices and apply that, "
-                "or turn back (`ringstack ring abort`)",
+                f"a ring change that assigns data to node {name} is under way: remove its "
+                "devices and apply the change, or abort it (`ringstack ring abort`)",
             )
         if holding and not lost:
             raise Conflict(
                 "NodeHoldsData",
-                f"devices {', '.join(map(str, holding))} of node {name} hold data: empty them first "
-                f"(`ringstack ring remove` and `apply`), or say --lost if the node is gone for good",
+                f"devices {', '.join(map(str, holding))} of node {name} hold data: drain them "
+                "first (`ringstack ring remove` and `apply`), or use --lost if the node is "
+                "permanently lost",
             )
         staged = [device.id for device in devices_of(draft.devices, name)]
         draft = draft.without_node(name, lost=bool(holding))

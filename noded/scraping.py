@@ -35,7 +35,7 @@ async def exposition(port: int) -> str:
     """Fetch `/metrics` from a local process, raising Unavailable on failure."""
     reply = await Client(f"http://127.0.0.1:{port}").call("GET", "/metrics", timeout_s=TIMEOUT_S)
     if reply.status != 200:
-        raise Unavailable("NoMetrics", f"a process answers {reply.status} at /metrics")
+        raise Unavailable("NoMetrics", f"a process returned {reply.status} for /metrics")
     return reply.body.decode("utf-8", "replace")
 
 
@@ -49,7 +49,7 @@ async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[
             try:
                 samples += measured(await read(state.ports[METRICS]), labels)
             except (RingstackError, ValueError) as error:
-                log.info("%s tells nothing of itself: %s", state.name, error)
+                log.info("failed to scrape metrics from %s: %s", state.name, error)
                 up = 0.0
         samples.append(Measured({"__name__": "up", **labels}, up))
         restarts = {"__name__": "ringstack_process_restarts_total", **labels}
@@ -70,8 +70,8 @@ async def scrape_forever(env: Env, installation: Installation) -> None:
                 scrape = Scrape(env.wall_us() // 1000, await scraped(states, node, exposition))
                 reply = await link.call("POST", PATH + quote(node, safe=""), scrape)
                 if reply.status >= 300:
-                    log.warning("what processes tell is refused: %d", reply.status)
+                    log.warning("process metrics were rejected with status %d", reply.status)
             except (OSError, msgspec.MsgspecError, RingstackError) as error:
-                log.info("what processes tell is not kept now: %s", error)
+                log.info("failed to store process metrics: %s", error)
     finally:
         link.close()

@@ -194,7 +194,9 @@ class NodeServer:
             except Exception:
                 log.exception("operation %d failed", call.operation)
                 refuse(
-                    connection, call, Unavailable("Failed", "it failed here: see the keeper's log")
+                    connection,
+                    call,
+                    Unavailable("Failed", "internal error: see the log on the primary node"),
                 )
             else:
                 connection.reply(call, wire.OK, body=body)
@@ -219,7 +221,7 @@ class NodeServer:
 
         address = wire.decode(call.body, str)
         readdressed = keeper.readdress(self._installation, name, address)
-        log.info("node %s is reached at %s", name, address)
+        log.info("node %s now has address %s", name, address)
         return wire.encode(readdressed)
 
     def _take_list(self, call: Frame) -> bytes:

@@ -49,7 +49,7 @@ class SharedKeys:
                 secrets = keyring.read(self._root / kind)
             except (Corrupt, OSError) as error:
                 if self._unread.get(kind) != str(error):
-                    log.error("keys of %s are not exchanged with other nodes: %s", kind, error)
+                    log.error("%s keys are not exchanged with other nodes: %s", kind, error)
                 self._unread[kind] = str(error)
                 continue
             self._unread.pop(kind, None)
@@ -83,7 +83,7 @@ class SharedKeys:
             if any(
                 number < 0 or len(secret) != KEY_BYTES for number, secret in remote_keys.items()
             ):
-                raise Corrupt("BadKey", f"another node has a key of {kind} that is none")
+                raise Corrupt("BadKey", f"another node sent an invalid {kind} key")
             directory = self._root / kind
             with keyring.locked(directory):
                 local_keys = self.read().get(kind, {})

@@ -69,7 +69,7 @@ class Damage:
         if row.bad or self._device.blob(blob, fragment) != row:
             return
         log.error(
-            "%s: blob %s (%d) does not verify, segment %d byte %d",
+            "%s: blob %s (%d) failed verification, segment %d byte %d",
             *(self._device.identity.name, blob.hex(), fragment),
             *(row.place.segment, row.place.offset),
         )
@@ -91,7 +91,7 @@ class Damage:
             self.queue_register_repair(range_id, name)
             return
         log.error(
-            "%s: a register does not verify, segment %d byte %d",
+            "%s: a register failed verification, segment %d byte %d",
             *(self._device.identity.name, row.place.segment, row.place.offset),
         )
         self.found += 1
@@ -159,7 +159,9 @@ class Damage:
             raw = await device.log.read(position.segment, position.offset, position.length)
             await device.env.offload(lambda: self._store(position, raw))
         except (OSError, Corrupt) as error:
-            log.warning("%s: no copy of it was kept: %s", device.identity.name, error)
+            log.warning(
+                "%s: failed to save a copy of the damaged record: %s", device.identity.name, error
+            )
 
     def _store(self, position: LogPosition, raw: bytes) -> None:
         disk = self._device.disk

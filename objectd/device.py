@@ -164,7 +164,10 @@ class Device:
         ceiling_us = max(self._stored_ceiling_us, self.acceptor.ceiling_us, promised_us)
         known_us = max([self.env.wall_us(), ceiling_us, *tops])
         doubt = known_us + limits.CEILING_AHEAD_US
-        log.error("%s: some of its registers may be missing; it learns again", self.identity.name)
+        log.error(
+            "%s: some registers may be missing; resynchronising from other devices",
+            self.identity.name,
+        )
         self._keep(doubt=doubt)
         self.acceptor = Acceptor(doubt)
 
@@ -176,7 +179,7 @@ class Device:
         if error is not None:
             raise error
         await self.env.offload(lambda: self._keep(doubt=0))
-        log.warning("%s takes part again", self.identity.name)
+        log.warning("%s is back in service", self.identity.name)
 
     def _keep(self, **change: int) -> None:
         """Persist a change to the device state, or raise OSError.
@@ -245,7 +248,7 @@ class Device:
     def _begin_again(self) -> NoReturn:
         """Set the doubt mark and raise Corrupt, so that the next start rebuilds the index."""
         self.begin_doubt()
-        raise Corrupt(LOST_LOG, "some of the log is missing; the index is made again")
+        raise Corrupt(LOST_LOG, "some of the log is missing; the index will be rebuilt")
 
     def list_segments(self, *, without: int = 0) -> None:
         """Write the list of existing segments, or raise OSError.
@@ -273,7 +276,7 @@ class Device:
         """
         # Earlier releases did not write this row.
         if self.index.get(LOG_KEY) not in {None, self._log_row()}:
-            raise Corrupt(BAD_ROW, "the index is that of another log; it is made again")
+            raise Corrupt(BAD_ROW, "the index belongs to another log; it will be rebuilt")
         self._ranges.forget()
         self._segments_dirty.clear()
         self._segment_live = {
@@ -549,7 +552,7 @@ class Device:
     def _stop(self) -> None:
         """Stop all writes and commits until a restart, because the index has diverged."""
         self._broken = True
-        self.log.failed = OSError(errno.EIO, "the index does not follow the log")
+        self.log.failed = OSError(errno.EIO, "the index has diverged from the log")
 
     def index_is_bad(self, error: Corrupt) -> None:
         """Handle index corruption by stopping the device, which is reopened and rebuilt."""

@@ -71,11 +71,12 @@ async def lock_device(path: Path, wait_s: float = LOCK_WAIT_S) -> int:
 
 def lost_device(path: Path, expected: DeviceIdentity) -> Corrupt:
     """Return the error, with recovery instructions, for a missing device."""
-    condition = "is empty" if path.is_dir() else "is not there"
+    condition = "is empty" if path.is_dir() else "does not exist"
     return Corrupt(
         "LostDevice",
-        f"{path} {condition}, but device {expected.name} has held data: mount its disk there, or move its directory back. Only if the data are "
-        f"lost, have a new device in its place with `ringstack ring replace {expected.name}` and `ringstack ring apply`",
+        f"{path} {condition}, but device {expected.name} has held data: mount its disk there, "
+        "or move its directory back. Only if the data is lost, replace the device with "
+        f"`ringstack ring replace {expected.name}` and `ringstack ring apply`",
     )
 
 
@@ -101,10 +102,13 @@ def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> 
         raise Corrupt(
             "WrongDevice",
             f"{path} belongs to device {actual.device} of installation {actual.installation}; "
-            f"device {expected.device} of installation {expected.installation} is expected there",
+            f"device {expected.device} of installation {expected.installation} is expected "
+            "there",
         )
     if (actual.part_power, actual.seed) != (expected.part_power, expected.seed):
-        raise Corrupt("WrongRing", f"{path} was made for a ring of another part power or seed")
+        raise Corrupt(
+            "WrongRing", f"{path} was created for a ring with a different part power or seed"
+        )
     refresh_identity(path, actual)
     if not usage_marker.exists():
         make_directory(usage_marker.parent)
@@ -127,7 +131,7 @@ def check_device_path(installation: Installation, path: Path) -> None:
     """Raise Corrupt if `path` holds no device and is not suitable for a new one."""
     begun = ("lock", f".{IDENTITY}.*")
     if not (path / IDENTITY).exists() and not installation.takes_device(path, begun):
-        text = f"{path} is no empty directory for a device: make one there, or mount a disk"
+        text = f"there is no empty directory for a device at {path}: create one, or mount a disk"
         raise Corrupt("NoDevice", text)
 
 
@@ -190,7 +194,7 @@ def release_device(note: RollbackMarker, lock: int) -> None:
     try:
         note.store()
     except OSError as error:
-        log.warning("nothing could be noted of a device: %s", error)
+        log.warning("failed to save a device's rollback marker: %s", error)
     os.close(lock)
 
 
@@ -339,7 +343,7 @@ async def commit_often(devices: list[Device]) -> None:
                 else:
                     device.log.close_group()
             except Exception:  # The other devices still need their commits.
-                log.exception("%s: its index is not committed", device.identity.name)
+                log.exception("%s: failed to commit the index", device.identity.name)
 
 
 async def serve(data: Path, name: str) -> None:
@@ -352,7 +356,7 @@ async def serve(data: Path, name: str) -> None:
     if epoch is None:
         raise Corrupt("NoRing", f"there is no valid ring in {installation.ring}")
     for damage in newest.damaged:
-        log.error("a newer ring is damaged and is fetched again: %s", damage.message)
+        log.error("a newer ring is damaged and will be fetched again: %s", damage.message)
     env = RealEnv()
     trust = Trust(installation.identity) if config.cluster_listen else None
     placement = Placement(epoch, store.store, least=max(store.numbers()))

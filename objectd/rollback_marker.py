@@ -60,16 +60,18 @@ def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
     """
     now = noted_of(device)
     if noted.disk and now.disk and noted.disk != now.disk:
-        log.error("device %s was another disk until now", device.identity.name)
+        log.error("the disk of device %s has changed", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
         return
     opened_since = device.counted and opened >= device.state.opened
     if opened_since or (noted.segment, noted.offset) > device.log.synced:
-        log.error("device %s is an older copy of itself", device.identity.name)
+        log.error("device %s has been rolled back to an older copy", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
     # Damage has destroyed the ceiling, and the clock is behind it.
     elif noted.ceiling_us > now.ceiling_us:
-        log.error("device %s has promised more than it knows", device.identity.name)
+        log.error(
+            "the promise ceiling of device %s is behind its rollback marker", device.identity.name
+        )
         device.begin_doubt(noted.ceiling_us)
 
 
@@ -113,7 +115,11 @@ class RollbackMarker:
                     self._device.index.lasted()
                 await self._device.env.offload(partial(self._keep, now))
             except OSError as error:
-                log.warning("%s: nothing could be noted: %s", self._device.identity.name, error)
+                log.warning(
+                    "%s: failed to update the rollback marker: %s",
+                    self._device.identity.name,
+                    error,
+                )
 
     def _count(self) -> int:
         with contextlib.suppress(OSError, ValueError):

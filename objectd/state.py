@@ -56,12 +56,16 @@ def read_state(disk: Disk) -> DeviceState | None:
     try:
         state = msgspec.json.decode(without_sum(data, STATE), type=DeviceState)
     except (Corrupt, msgspec.MsgspecError):
-        text = f"{STATE} of the device is damaged: remove it, and the device learns again from the others"
+        text = (
+            f"{STATE} of the device is damaged: remove it, and the device will resynchronise "
+            "from the others"
+        )
         raise Corrupt("BadState", text) from None
     if state.record_version > records.VERSION:
         raise Corrupt(
             "NewerRelease",
-            f"a newer release has written this device (records of version {state.record_version}); use that one",
+            "this device was written by a newer release (records of version "
+            f"{state.record_version}); use that release",
         )
     return state
 

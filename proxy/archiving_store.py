@@ -373,7 +373,7 @@ class _ReplacedError(PreconditionFailed):
     """Error raised when the object to replace is not the one that was archived."""
 
     def __init__(self) -> None:
-        super().__init__("Replaced", "another write has come between")
+        super().__init__("Replaced", "the object was modified by a concurrent write")
 
 
 class _Replacement:
@@ -407,4 +407,4 @@ def _no_archive(archive: Archive) -> PreconditionFailed:
 
 def contended() -> Conflict:
     """Return the retryable error for a contended write, which changed nothing."""
-    return Conflict("Contended", "the object is being changed by others; try again")
+    return Conflict("Contended", "the object is being changed by concurrent requests; try again")

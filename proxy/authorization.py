@@ -148,7 +148,7 @@ async def authorize(
         if denial is not None:
             allowed, verdict = False, denial
     by_list = allowed and not verdict.allowed
-    reason = "the container's own list lets the caller in" if by_list else verdict.reason
+    reason = "the container ACL grants the caller access" if by_list else verdict.reason
     note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
     return AuthorizationResult(allowed, question, verdict, attributes, by_list, depends_on_object)
 

@@ -91,7 +91,7 @@ class Directory:
             except PreconditionFailed:
                 continue
             return True
-        raise Conflict("Contended", "the name is being taken by others; try again")
+        raise Conflict("Contended", "the name is being claimed by concurrent requests; try again")
 
     async def delete(self, name: str, account: str) -> None:
         """Delete a bucket and release its name.
@@ -139,6 +139,6 @@ def _still(before: StoredObject | None) -> Check:
 
     def check(record: ObjectRecord | None) -> None:
         if (None if record is None else record.etag) != etag:
-            raise PreconditionFailed("Changed", "somebody else has claimed the name")
+            raise PreconditionFailed("Changed", "another request has claimed the name")
 
     return check

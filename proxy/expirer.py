@@ -43,9 +43,9 @@ async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
                 if early_s:
                     await expire_device(cluster, store, target, now_s + early_s, early=True)
             except RingstackError as error:
-                log.warning("expiry will be tried again: %s", error.message)
+                log.warning("object expiry failed and will be retried: %s", error.message)
             except Exception:  # Nothing would restart this task.
-                log.exception("expiry will be tried again")
+                log.exception("object expiry failed and will be retried")
 
 
 async def expire_device(
@@ -60,7 +60,7 @@ async def expire_device(
         async with asyncio.timeout(ASK_TIMEOUT_S):
             frame = await target.link.ask(wire.EXPIRED, target.device, head)
     except TimeoutError:
-        raise Unavailable("NoAnswer", "a device does not answer") from None
+        raise Unavailable("NoAnswer", "a device did not respond") from None
     if frame.status != wire.OK:
         return 0
     deleted = 0
@@ -73,7 +73,11 @@ async def expire_device(
         try:
             deleted += await _expire_fenced(store, row, now_s * SECOND_US)
         except RingstackError as error:
-            log.warning("expiry in partition %d will be tried again: %s", partition, error.message)
+            log.warning(
+                "object expiry in partition %d failed and will be retried: %s",
+                partition,
+                error.message,
+            )
             stuck.add(partition)
     return deleted
 

@@ -115,7 +115,7 @@ def decode_manifest(body: bytes) -> list[Segment]:
     try:
         return _decoder.decode(body)
     except msgspec.DecodeError as error:
-        raise Corrupt("BadManifest", f"a stored manifest does not decode: {error}") from error
+        raise Corrupt("BadManifest", f"cannot decode a stored manifest: {error}") from error
 
 
 def etag_of(digests: Sequence[str]) -> str:

@@ -82,14 +82,14 @@ class Traffic:
                 self._used = {}
                 await self._send(send)
         except RingstackError as error:
-            log.info("traffic is told later: %s", error)
+            log.info("traffic report failed and will be retried: %s", error)
 
     async def _send(self, send: Send) -> None:
         if self._unheard is None:
             return
         status = (await send(self._unheard)).status
         if status >= 300:
-            log.warning("a report of traffic is answered with %d", status)
+            log.warning("traffic report was rejected with status %d", status)
         if status < 500 and status != 429:
             self._unheard = None
 

@@ -344,13 +344,17 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
     for width in draft.widths:
         if width > usable:
             rest = (
-                f" Lost devices that have come back ({', '.join(map(str, returned))}) count only once others "
-                "have their partitions: replace them (`ringstack ring replace`)."
+                f" Lost devices that have returned ({', '.join(map(str, returned))}) do not "
+                "count until their partitions have moved to other devices: replace them "
+                "(`ringstack ring replace`)."
             )
             raise Refused(
                 "TooFewDevices",
-                f"{width} replicas need {width} devices of positive weight; there are {usable}. "
-                "Add devices, or choose a narrower policy or fewer index replicas."
+                (
+                    f"{width} replicas need {width} devices of positive weight; there are "
+                    f"{usable}. Add devices, or choose a narrower policy or fewer index "
+                    "replicas."
+                )
                 + (rest if returned else ""),
             )
     if previous is None:
@@ -360,5 +364,6 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
         grows = field == "index_replicas" and was < requested and was + 1 not in previous.tables
         if was != requested and not grows:
             raise Refused(
-                "FixedSetting", f"{field} of this ring is {was} and cannot become {requested}"
+                "FixedSetting",
+                f"{field} of this ring is {was} and cannot be changed to {requested}",
             )

@@ -49,7 +49,10 @@ class Device:
     weight: float
 
     def __post_init__(self) -> None:
-        _require(_is_number(self.id, DEVICE_ID_MAX), f"device id {self.id!r} is not 0 to 2^31-1")
+        _require(
+            _is_number(self.id, DEVICE_ID_MAX),
+            f"device id {self.id!r} must be between 0 and 2^31-1",
+        )
         prefix = f"device {self.id}: "
         _require(
             isinstance(self.name, str) and _NAME.match(self.name) is not None,
@@ -66,13 +69,13 @@ class Device:
         )
         _require(
             isinstance(self.address, str) and _is_address(self.address),
-            prefix + f"address {self.address!r} is none of unix:PATH, tcp:HOST:PORT, tls:HOST:PORT",
+            prefix + f"address {self.address!r} must be unix:PATH, tcp:HOST:PORT or tls:HOST:PORT",
         )
         _require(
             isinstance(self.path, str)
             and 0 < len(self.path) <= TEXT_CHARACTERS_MAX
             and "\x00" not in self.path,
-            prefix + f"path {self.path!r} is empty, too long or holds a zero byte",
+            prefix + f"path {self.path!r} is empty, too long or contains a NUL byte",
         )
         weight_is_number = isinstance(self.weight, (int, float)) and not isinstance(
             self.weight, bool
@@ -86,7 +89,10 @@ class Device:
 
 def check_devices(devices: tuple[Device, ...]) -> None:
     """Raise Refused on duplicate IDs or names, or on more than DEVICES_MAX devices."""
-    _require(len(devices) <= DEVICES_MAX, f"{len(devices)} devices; a ring takes {DEVICES_MAX}")
+    _require(
+        len(devices) <= DEVICES_MAX,
+        f"{len(devices)} devices are too many; a ring supports at most {DEVICES_MAX}",
+    )
     ids: set[int] = set()
     names: set[str] = set()
     for device in devices:

@@ -198,7 +198,9 @@ def decode_draft(data: bytes, name: str) -> Draft:
     try:
         document = msgspec.json.decode(data, type=_Document)
         if document.format != FORMAT:
-            raise Refused("UnknownFormat", f"format {document.format} is not {FORMAT}")
+            raise Refused(
+                "UnknownFormat", f"unsupported format {document.format}; expected {FORMAT}"
+            )
         settings = Settings(
             part_power=document.part_power,
             seed=int(document.seed, 16),

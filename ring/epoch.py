@@ -259,7 +259,7 @@ class Epoch:
 
         Placement is unchanged. Raises Refused if this epoch is joint.
         """
-        _require(not self.joint, f"epoch {self.number} is in the middle of a change")
+        _require(not self.joint, f"epoch {self.number} has a ring change in progress")
         return Epoch(
             self.number + 1,
             self.settings,
@@ -513,25 +513,30 @@ def _check(epoch: Epoch) -> None:
 
     Each width in use must have exactly one table.
     """
-    _require(0 < epoch.number <= NUMBER_MAX, f"number {epoch.number} is not 1 to {NUMBER_MAX}")
+    _require(
+        0 < epoch.number <= NUMBER_MAX,
+        f"epoch number {epoch.number} must be between 1 and {NUMBER_MAX}",
+    )
     check_devices(epoch.devices)
     check_policies(epoch.policies)
     ids = [device.id for device in epoch.devices]
-    _require(ids == sorted(ids), "the devices are not in the order of their ids")
+    _require(ids == sorted(ids), "the devices are not sorted by id")
     widths = {epoch.settings.index_replicas, *(policy.width for policy in epoch.policies)}
     _require(set(epoch.tables) == widths, f"tables {sorted(epoch.tables)}, not {sorted(widths)}")
     for width, table in epoch.tables.items():
         size = epoch.part_count * width
         _require(
             table.format == "H" and len(table) == size,
-            f"the table of width {width} is not {size} 16-bit numbers",
+            f"the table of width {width} must contain {size} 16-bit numbers",
         )
     _require(
         epoch.since.format == "I" and len(epoch.since) == epoch.part_count,
-        f"there are not {epoch.part_count} 32-bit numbers of epochs",
+        f"expected {epoch.part_count} 32-bit epoch numbers, one per partition",
     )
     for width, rows in epoch.sources.items():
-        _require(width in widths, f"replicas of width {width} have moved in no table")
+        _require(
+            width in widths, f"moved replicas are listed for width {width}, which has no table"
+        )
         _require(
             len(rows.partitions) == len(rows.replicas) == len(rows.positions),
             "the columns of moved replicas differ in length",

@@ -176,7 +176,7 @@ class _Floor:
                 if self._excess[reached] < 0:
                     return _walk_back(came_from, reached)
                 queue.append(reached)
-        raise Bug("NoChain", f"place {source} cannot hand over its surplus")
+        raise Bug("NoChain", f"slot {source} cannot transfer its surplus replicas")
 
     def _reachable(self, domain: int) -> list[int]:
         """Return the siblings that can take a replica from a domain, underfull first."""

@@ -137,9 +137,10 @@ def _decode(view: memoryview) -> Epoch:
     _require(len(view) >= _HEAD.size + CHECKSUM_BYTES, f"only {len(view)} bytes")
     head = _Head._make(_HEAD.unpack(view[: _HEAD.size]))
     _require(head.magic == MAGIC, "not a ring file")
-    _require(head.version == VERSION, f"version {head.version}; this program reads {VERSION}")
+    _require(head.version == VERSION, f"unsupported version {head.version}; expected {VERSION}")
     _require(
-        head.file_bytes == len(view), f"{len(view)} bytes where the header says {head.file_bytes}"
+        head.file_bytes == len(view),
+        f"the file has {len(view)} bytes but the header specifies {head.file_bytes}",
     )
     body = view[:-CHECKSUM_BYTES]
     _require(xxhash.xxh3_128_digest(body) == bytes(view[-CHECKSUM_BYTES:]), "checksum mismatch")
@@ -150,7 +151,7 @@ def _decode(view: memoryview) -> Epoch:
 
     start = _HEAD.size + _ENTRY.size * head.entry_count
     front = _aligned(start + head.description_bytes)
-    _require(front <= len(body), "the description passes the end of the file")
+    _require(front <= len(body), "the description extends past the end of the file")
     description = msgspec.json.decode(
         view[start : start + head.description_bytes], type=_Description
     )
@@ -197,10 +198,12 @@ class _Contents:
                 _SOURCES: count * 8,
             }.get(kind, count)  # For kinds added by later releases, `count` is the size.
             _require(kind >= _SOURCES or count == 0, "a table entry is broken")
-            _require(offset + _aligned(size) <= len(body), "a table passes the end of the file")
+            _require(
+                offset + _aligned(size) <= len(body), "a table extends past the end of the file"
+            )
             self._take(kind, width, body[offset : offset + size])
             offset += _aligned(size)
-        _require(offset == len(body), "bytes after the last table")
+        _require(offset == len(body), "unexpected bytes after the last table")
 
     def _take(self, kind: int, width: int, part: memoryview) -> None:
         if kind == _TABLE:

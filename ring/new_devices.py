@@ -38,11 +38,11 @@ def next_address(listen: str, existing: Sequence[Device], objectd_count: int | N
         else:
             host, _, port = rest.rpartition(":")
             if int(port) + 1 + number > PORT_MAX:
-                raise Refused("NoPort", f"no port above {port} is left for another device")
+                raise Refused("NoPort", f"no port above {port} is available for another device")
             address = f"{kind}:{host}:{int(port) + 1 + number}"
         if objectd_name(address) not in names:
             return address
-    raise Bug("NoAddress", "every address is taken")
+    raise Bug("NoAddress", "all addresses are in use")
 
 
 def new_devices(

@@ -52,7 +52,9 @@ class Policy:
                 isinstance(name, str) and _NAME.match(name) is not None,
                 prefix + f"name {name!r} is not 1 to 64 letters, digits, '.', '_' or '-'",
             )
-        _require(self.kind in KINDS, prefix + f"kind {self.kind!r} is none of {', '.join(KINDS)}")
+        _require(
+            self.kind in KINDS, prefix + f"kind {self.kind!r} must be one of {', '.join(KINDS)}"
+        )
         numbers = (self.replicas, self.data, self.parity)
         _require(all(map(_is_number, numbers)), prefix + f"{numbers!r} are not whole numbers")
         if self.kind == "replicated":
@@ -63,20 +65,27 @@ class Policy:
     def _check_replicated(self, prefix: str) -> None:
         _require(
             1 <= self.replicas <= WIDTH_MAX,
-            prefix + f"{self.replicas} replicas; a policy takes 1 to {WIDTH_MAX}",
+            prefix + f"invalid replica count {self.replicas}; a policy must have 1 to {WIDTH_MAX}",
         )
         _require(
             not (self.data or self.parity or self.codec),
-            prefix + "a replicated policy has no data or parity fragments and no codec",
+            prefix + "a replicated policy cannot have data fragments, parity fragments or a codec",
         )
 
     def _check_erasure(self, prefix: str) -> None:
         _require(
             self.data >= 1 and self.parity >= 1 and self.data + self.parity <= WIDTH_MAX,
-            prefix + f"{self.data}+{self.parity} fragments; both at least 1, at most {WIDTH_MAX}",
+            prefix
+            + (
+                f"invalid fragment counts {self.data}+{self.parity}; each must be at least 1 "
+                f"and the total at most {WIDTH_MAX}"
+            ),
         )
-        _require(self.replicas == 0, prefix + "an erasure-coded policy has no replica count")
-        _require(_NAME.match(self.codec) is not None, prefix + f"codec {self.codec!r} is no name")
+        _require(self.replicas == 0, prefix + "an erasure-coded policy cannot have a replica count")
+        _require(
+            _NAME.match(self.codec) is not None,
+            prefix + f"codec {self.codec!r} is not a valid name",
+        )
 
     @property
     def width(self) -> int:
@@ -92,7 +101,7 @@ def check_policies(policies: tuple[Policy, ...]) -> None:
     """
     _require(
         0 < len(policies) <= POLICIES_MAX,
-        f"{len(policies)} policies; a ring takes 1 to {POLICIES_MAX}",
+        f"invalid number of policies ({len(policies)}); a ring must have 1 to {POLICIES_MAX}",
     )
     ids = [policy.id for policy in policies]
     _require(len(set(ids)) == len(ids), "two policies have the same id")

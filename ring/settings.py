@@ -39,12 +39,13 @@ class Settings:
     def __post_init__(self) -> None:
         _require(
             0 <= self.part_power <= PART_POWER_MAX,
-            f"part power {self.part_power} is not 0 to {PART_POWER_MAX}",
+            f"part power {self.part_power} must be between 0 and {PART_POWER_MAX}",
         )
         _require(0 <= self.seed <= SEED_MAX, f"seed {self.seed} is not a 64-bit number")
         _require(
             0 < self.index_replicas <= WIDTH_MAX,
-            f"{self.index_replicas} index replicas are not 1 to {WIDTH_MAX}",
+            f"the number of index replicas ({self.index_replicas}) must be between 1 and "
+            f"{WIDTH_MAX}",
         )
         _require(
             self.overload is None or 0 <= self.overload <= OVERLOAD_MAX,

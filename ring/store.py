@@ -94,7 +94,7 @@ class RingStore:
     def _write(self, epoch: Epoch) -> Path:
         path = self.directory / file_name(epoch.number)
         if epoch_number(path.name) != epoch.number:
-            raise Bug("RingFileName", f"{path.name} does not name epoch {epoch.number}")
+            raise Bug("RingFileName", f"file name {path.name} does not match epoch {epoch.number}")
         data = encode_epoch(epoch)
         self.directory.mkdir(parents=True, exist_ok=True)
         with self._epoch_write_lock():
@@ -162,9 +162,10 @@ class RingStore:
         if not accept_loss:
             raise Conflict(
                 "NoMajority",
-                f"without {description} no majority is left of the records in {count} of {epoch.part_count} partitions: nothing "
-                "could move away from there, and their newest records may be on the lost devices alone. Bring them "
-                "back if there is any way. If there is none, --accept-loss goes on with what is left",
+                f"without {description}, the records in {count} of {epoch.part_count} "
+                "partitions have no majority. Those partitions cannot be moved, and their "
+                "newest records may exist only on the lost devices. Restore the devices if "
+                "possible. Otherwise, use --accept-loss to continue with the remaining data",
             )
         self.publish(epoch.going_on_without(lost))
 
@@ -221,7 +222,10 @@ class RingStore:
         return decode_draft(data, str(path))
 
     def _no_ring(self) -> NotFound:
-        text = f"there is no ring in {self.directory}: `ringstack up` makes a cloud with one"
+        text = (
+            f"there is no ring in {self.directory}: run `ringstack up` to create a cloud and "
+            "its ring"
+        )
         return NotFound("NoRing", text)
 
     def write_draft(self, draft: Draft) -> None:

@@ -161,7 +161,7 @@ class SimDisk:
     def check(self) -> None:
         """Raise OSError if the disk has been unplugged."""
         if self.gone:
-            raise OSError(errno.EIO, "the device is gone")
+            raise OSError(errno.EIO, "the device is unplugged")
 
     def make_directory(self, path: str) -> None:
         """Do nothing, because simulated directories have no state."""
@@ -203,7 +203,7 @@ class SimDisk:
         """Replace a file's contents."""
         self.check()
         if self.platter.write_errno and not self.dead:
-            raise OSError(self.platter.write_errno, "the device fails")
+            raise OSError(self.platter.write_errno, "simulated device failure")
         if not self.dead:
             self.platter.files[path] = bytearray(data)
 
@@ -240,7 +240,7 @@ class SimFile:
     def _alive(self) -> bytearray:
         data = self._disk.platter.files.get(self._path)
         if self._disk.dead or self._disk.gone or data is None:
-            raise OSError(errno.EIO, "the process that opened this file is gone")
+            raise OSError(errno.EIO, "the process that opened this file has exited")
         return data
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
@@ -252,7 +252,7 @@ class SimFile:
             data.extend(blob[: platter.rng.choice((len(blob) // 2, len(blob)))])
             if platter.write_errno != errno.ENOSPC:
                 platter.dropped.setdefault(self._path, self._size)
-            raise OSError(platter.write_errno, "the device fails")
+            raise OSError(platter.write_errno, "simulated device failure")
         if len(blob) > self._disk.free_bytes():
             raise OSError(errno.ENOSPC, "no space left on device")
         del data[self._size :]

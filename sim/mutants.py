@@ -29,10 +29,10 @@ MUTANTS = {
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
 # tests/sim/test_ring_change.py and test_once.py.
 SCHEDULED = {
-    "no-joint-majority": "while a range moves, the old replicas alone decide",
-    "sweep-without-grace": "the sweep drops what is unnamed however young it is",
-    "no-write-back": "a read returns what it found without confirming it",
-    "names-untold": "blobs are named by a second record without a word to the first",
-    "request-repeated": "a completion that is sent again, or comes late, makes the object again",
-    "overwrite-untold": "a record stored without a look does not tell by whom, nor what it hides",
+    "no-joint-majority": "only the old replicas form the quorum while a range moves",
+    "sweep-without-grace": "the sweep deletes unreferenced blobs regardless of age",
+    "no-write-back": "a read returns a value without confirming it",
+    "names-untold": "a second record references blobs without updating the first record",
+    "request-repeated": "a repeated or late completion creates the object again",
+    "overwrite-untold": "a blind write records neither its writer nor the record it supersedes",
 }

@@ -56,7 +56,7 @@ class Net:
             await asyncio.sleep(0.2)
             listener = self._listeners.get((host, port))
         if listener is None:
-            raise ConnectionRefusedError(f"nobody listens at {host}:{port}")
+            raise ConnectionRefusedError(f"no listener at {host}:{port}")
         server_node, server_factory = listener
         near, far = self.stream(node, server_node), self.stream(server_node, node)
         near.peer, far.peer = far, near

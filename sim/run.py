@@ -239,7 +239,9 @@ async def _rest(cluster: SimCluster) -> None:
     """
     primary = cluster.keeper
     if primary is not None and (primary.active or primary.epoch.joint):
-        raise Unavailable("Moving", f"epoch {primary.epoch.number} is on its way")
+        raise Unavailable(
+            "Moving", f"the change to epoch {primary.epoch.number} is still in progress"
+        )
 
 
 async def _scrub(cluster: SimCluster) -> None:
@@ -256,7 +258,7 @@ async def _repair(cluster: SimCluster) -> None:
     if not done.complete or done.registers or done.blobs or done.handoffs:
         raise Unavailable("Unrepaired", f"{done}")
     if cluster.proxies[0].epoch.number != epoch.number:
-        raise Unavailable("OldRing", "the proxy has not heard of the newest ring")
+        raise Unavailable("OldRing", "the proxy has not received the newest ring")
     for range_id in sorted({r for node in cluster.nodes for r in node.device().ranges()}):
         replicas = epoch.primaries(epoch.partition(range_id), epoch.index_replicas)
         contents = {
@@ -300,7 +302,7 @@ async def _sweep_all(cluster: SimCluster) -> None:
         left = _orphans(cluster)
         if not left:
             return
-    raise Wrong(f"swept: {left[0]} holds a blob that nothing names")
+    raise Wrong(f"swept: {left[0]} holds an unreferenced blob")
 
 
 async def _sweep(cluster: SimCluster) -> None:
@@ -362,14 +364,14 @@ def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
         return f"crash: {loop.failures[0]}"
     verdict = linearizability.check(history.by_key().items())
     if verdict.operation is not None:
-        return f"linear: {verdict.key} cannot place {verdict.operation}"
+        return f"linear: {verdict.key} cannot linearize {verdict.operation}"
     return "linear: undecided" if verdict.undecided else ""
 
 
 def _judge_versions(history: History) -> str:
     verdict = linearizability.check(history.by_key().items(), versions.apply)
     if verdict.operation is not None:
-        return f"versions: {verdict.key} cannot place {verdict.operation}"
+        return f"versions: {verdict.key} cannot linearize {verdict.operation}"
     return "versions: undecided" if verdict.undecided else ""
 
 

@@ -256,7 +256,9 @@ class ObjectNode:
             if max(now.get(name, b""), device.reclaim.floor(name[1:RANGE_END])) < ballot
         ]
         if lost:
-            self._cluster.forgotten.append(f"{self.name} does not know that it lacks {len(lost)}")
+            self._cluster.forgotten.append(
+                f"{self.name} lost {len(lost)} registers without detecting the loss"
+            )
 
     def lose_memory(self) -> None:
         """Discard unsynced data and the untrusted index, which is rebuilt from the log."""

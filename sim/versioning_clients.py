@@ -186,7 +186,7 @@ async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -
     body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
     if etag != stored.record.etag:
-        raise Wrong(f"{key.name}: a version is not what was written")
+        raise Wrong(f"{key.name}: a version differs from the data written")
     return etag
 
 
@@ -209,4 +209,4 @@ async def verify_final_state(store: ClusterStore, history: History, cluster: Sim
         operation.finish(cluster.loop.now, h.OK)
         for etag, version_id in rows:
             if etag != MARKER and await read(store, key, version_id) != etag:
-                raise Wrong(f"{key.name}: a listed version has another body")
+                raise Wrong(f"{key.name}: the body of a version does not match its listing")

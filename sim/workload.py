@@ -47,7 +47,7 @@ def etag_is(expected: str | None) -> Check:
 
     def check(record: ObjectRecord | None) -> None:
         if record is None or record.etag != expected:
-            raise PreconditionFailed("PreconditionFailed", "it has another ETag")
+            raise PreconditionFailed("PreconditionFailed", "the ETag does not match")
 
     return check
 
@@ -85,7 +85,7 @@ async def read_etag(store: ClusterStore, key: ObjectName) -> str:
     if stored.record.etag.endswith("-1"):
         etag = joined_etag(body)
     if etag != stored.record.etag or len(body) != stored.record.size:
-        raise Wrong(f"{key.name}: the body is not the one that was written")
+        raise Wrong(f"{key.name}: the body differs from the data written")
     return etag
 
 

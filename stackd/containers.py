@@ -52,7 +52,10 @@ class Containers:
             Unavailable: The object store failed.
         """
         if stack.get("is_narrow"):
-            raise Refused("Forbidden", "credentials with access rules and trusts read no objects")
+            raise Refused(
+                "Forbidden",
+                "no object can be read with a trust or with credentials that have access rules",
+            )
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"
         sent = {"X-Auth-Token": token, **(headers or {})}
@@ -76,10 +79,12 @@ class Containers:
         try:
             parts = urlsplit(url)
         except ValueError:
-            raise Refused("BadAddress", "TemplateURL is no URL") from None
+            raise Refused("BadAddress", "TemplateURL is not a valid URL") from None
         path = unquote(parts.path).strip("/")
         if parts.netloc != urlsplit(self.url).netloc or "/" not in path:
-            text = f"TemplateURL must be {self.url}/BUCKET/KEY, of this project"
+            text = (
+                f"TemplateURL must be {self.url}/BUCKET/KEY and refer to an object in this project"
+            )
             raise Refused("BadAddress", text)
         span = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
         reply = await self.ask(stack, "GET", quote(path), headers=span)

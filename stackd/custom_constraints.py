@@ -119,5 +119,7 @@ async def _holds(task: ResourceContext, kind: str, value: str, location: str) ->
         return False
     except Refused as error:  # The caller is not permitted to look up the value.
         raise TemplateFault(f"{kind} cannot be looked up ({error.code})", location) from None
-    text = f'the constraint "{kind[:80]}" is not built{nearest(kind, [*FORMS, *SINGLE, *LISTS])}'
+    text = (
+        f'the constraint "{kind[:80]}" is not supported{nearest(kind, [*FORMS, *SINGLE, *LISTS])}'
+    )
     raise TemplateFault(text, location, kind="NotSupported")

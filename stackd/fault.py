@@ -30,8 +30,8 @@ MALFORMED_VALUE_ERRORS = (
 )
 LOGGED_FRAMES = 8
 _SIGNATURE_ERROR = re.compile(
-    r"[\w.<>]+\(\) (got an unexpected|got multiple|missing \d+|takes (from )?\d+)"
-    r"|'\w+' object is not callable"
+    "[\\w.<>]+\\(\\) (got an unexpected|got multiple|missing \\d+|takes (from )?\\d+)|'\\w+' "
+    "object is not callable"
 )
 
 

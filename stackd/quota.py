@@ -45,7 +45,10 @@ async def check_within(db: Connection, project_id: str, more_bytes: int) -> None
 
 def full() -> str:
     """Return the error message for an exceeded quota."""
-    return f"Templates, files, snapshots and change sets of a project take {ROOM_BYTES >> 20} MiB at most: delete some."
+    return (
+        "A project's templates, files, snapshots and change sets are limited to "
+        f"{ROOM_BYTES >> 20} MiB in total: delete some."
+    )
 
 
 async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:

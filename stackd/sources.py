@@ -53,12 +53,16 @@ async def text_at(service: Service, owner: Row, url: str) -> str:
             async for chunk in body.chunks:
                 content += chunk
                 if len(content) > TEXT_BYTES_MAX:
-                    raise Refused("TooLong", f"it is longer than {TEXT_BYTES_MAX} bytes")
+                    raise Refused("TooLong", f"the file is larger than {TEXT_BYTES_MAX} bytes")
         return content.decode()
     except (Refused, Unavailable) as error:
         reason = error.message
     except (TimeoutError, UnicodeError) as error:
-        reason = "it is no text" if isinstance(error, UnicodeError) else "it takes too long"
+        reason = (
+            "the file is not valid text"
+            if isinstance(error, UnicodeError)
+            else "the request timed out"
+        )
     raise TemplateFault(f"Could not fetch remote template {_redacted_url(url)}: {reason}")
 
 
@@ -91,7 +95,8 @@ async def definition_from_request(
         fetched[name] = await text_at(service, owner, url)
         if len(fetched) > FILES_MAX or sum(map(len, fetched.values())) > BYTES_MAX:
             raise TemplateFault(
-                f"at most {FILES_MAX} files of {BYTES_MAX} bytes are fetched",
+                f"the remote files exceed the limit of {FILES_MAX} files or {BYTES_MAX} bytes "
+                "in total",
                 kind="RequestLimitExceeded",
             )
 
@@ -112,7 +117,9 @@ async def definition_from_request(
                 files = definition.files | {name: fetched[name] for name in missing}
                 definition = msgspec.structs.replace(definition, files=files)
     except TimeoutError:
-        raise TemplateFault(f"its files were not fetched within {TIME_S} s") from None
+        raise TemplateFault(
+            f"the referenced files could not be fetched within {TIME_S} s"
+        ) from None
     except TemplateFault:
         raise
     except Refused as error:

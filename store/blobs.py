@@ -191,11 +191,11 @@ class Blobs:
                 await target.bulk.writable()
                 frame = await target.bulk.ask(wire.PUT_BLOB, target.device, head, body)
         except TimeoutError:
-            raise Unavailable("NotTaken", "a device did not take a restored piece") from None
+            raise Unavailable("NotTaken", "a device did not accept a restored piece") from None
         if frame.status == wire.FULL:
             raise Full("InsufficientStorage", "a device has no room for a restored piece")
         if frame.status != wire.OK:
-            raise Unavailable("NotTaken", "a device did not take a restored piece")
+            raise Unavailable("NotTaken", "a device did not accept a restored piece")
 
     def drop(self, blobs: Iterable[tuple[bytes, int]]) -> None:
         """Request deletion of blobs, given as (blob ID, policy ID) pairs.
@@ -484,7 +484,9 @@ class _WriteShell:
 def _no_quorum(*, full: bool) -> Exception:
     if full:
         return Full("InsufficientStorage", "the devices have no room left for this data")
-    return Unavailable("NoQuorum", "too few storage devices answer to keep this data safe")
+    return Unavailable(
+        "NoQuorum", "too few storage devices are responding to store this data durably"
+    )
 
 
 def _ignore(frame: Frame) -> None:

@@ -168,7 +168,7 @@ class Cluster:
         """Switch to `epoch`, or return False if it is not newer than the current ring."""
         if epoch.number <= self.epoch.number:
             return False
-        log.info("ring epoch %d is in force", epoch.number)
+        log.info("ring epoch %d is now active", epoch.number)
         self.placement = self._use(epoch)
         self._learned.set()
         self._learned = asyncio.Event()
@@ -225,7 +225,7 @@ class Cluster:
             if frame.status == wire.OK and len(frame.body):
                 self.install(decode_epoch(bytes(frame.body), link.address))
         except TimeoutError:
-            log.warning("%s does not exchange its ring", link.address)
+            log.warning("ring exchange with %s timed out", link.address)
         except Corrupt as error:
             log.error("%s has a ring that cannot be read: %s", link.address, error.message)
 

@@ -411,7 +411,7 @@ class ClusterStore:
     ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
         if draft.etag is None:
-            raise Refused("EtagRequired", "a body stored at once needs an ETag")
+            raise Refused("EtagRequired", "a body stored in a single call needs an ETag")
         if len(body) <= INLINE_BYTES_MAX:
             decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
             return await self._commit(where, decision, series=series)
@@ -441,7 +441,7 @@ class ClusterStore:
         """Commit the record as the current version of `where` in one register mutation."""
         outcome = await self._succeed(where, decision, series=series, request_id=request_id)
         if request_id and outcome.new is None:
-            raise Conflict("AlreadyDone", "this request took effect before")
+            raise Conflict("AlreadyDone", "this request already took effect")
         return self._committed(where, decision, outcome)
 
     def _committed(self, where: ObjectName, decision: Decision, outcome: Mutated) -> StoredObject:
@@ -529,7 +529,9 @@ class ClusterStore:
         try:
             await self._clean_up(where, decide, outcome)
         except RingstackError as error:
-            log.info("what a version leaves is removed later: %s", error.message)
+            log.info(
+                "cleanup failed; the version's leftover data is removed later: %s", error.message
+            )
 
     async def _clean_up(
         self, where: ObjectName, decide: Succession, outcome: Mutated | None

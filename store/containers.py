@@ -322,7 +322,7 @@ class Containers:
                 continue
             self.forget(account, container)
             return left
-        raise Unavailable("Contended", "the container keeps changing; try again")
+        raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
     async def _delete_fenced(
         self, account: str, container: str, handle: Handle, promise: Promise
@@ -339,7 +339,7 @@ class Containers:
 
         def bury(current: Stored) -> NewRecord:
             if current.ballot != handle.version:
-                raise _Changed("Changed", "the container changed meanwhile")
+                raise _Changed("Changed", "the container was modified concurrently")
             return NewRecord(envelope.NIL)
 
         await self._registers.mutate(self._register(account, container), bury)
@@ -362,7 +362,7 @@ class Containers:
         if later is not None:
             raise Stale(later.stage)
         if not majority.granted(replies):
-            raise Unavailable("NoMajority", "no majority of the index replicas answers")
+            raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
     async def _repair(self, account: str, container: str, stage: int) -> None:
         """Raise a live container's recorded stage to the stage of its fence."""
@@ -393,7 +393,7 @@ class Containers:
                         await self._repair(account, container, stale.stage)
                     fresh = await self.read(account, container)
                 handle = fresh
-        raise Unavailable("Contended", "the container keeps changing; try again")
+        raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
 
 class _Changed(PreconditionFailed):

@@ -61,7 +61,7 @@ class InlineBody(Refused):
     """
 
     def __init__(self, inline: bytes) -> None:
-        super().__init__("InlineBody", "the body of the version before has to be moved")
+        super().__init__("InlineBody", "the body of the previous version must be moved")
         self.inline = inline
 
 
@@ -69,7 +69,7 @@ class LongVersion(Refused):
     """Signal that a version's long fields must first move to an overflow record."""
 
     def __init__(self, record: ObjectRecord) -> None:
-        super().__init__("LongVersion", "the version before has to be put aside")
+        super().__init__("LongVersion", "the previous version must be moved to an overflow record")
         self.record = record
 
 
@@ -77,7 +77,7 @@ class VersionAside(Refused):
     """Signal that the overflow record of the new current version must be fetched."""
 
     def __init__(self, name: str) -> None:
-        super().__init__("VersionAside", "the version before has to be fetched")
+        super().__init__("VersionAside", "the previous version must be fetched")
         self.name = name
 
 
@@ -85,7 +85,7 @@ class TimeNeeded(Refused):
     """Signal that a retention's end by the wall clock needs confirmation."""
 
     def __init__(self) -> None:
-        super().__init__("TimeNeeded", "what time it is has to be made sure of")
+        super().__init__("TimeNeeded", "the current time must be confirmed")
 
 
 class VersioningNeeded(Refused):

@@ -73,7 +73,7 @@ class CertainTime:
         try:
             await self._registers.mutate(NOTE, later)
         except RingstackError as error:
-            log.info("the time is not noted: %s", error.message)
+            log.info("could not record the current time: %s", error.message)
 
 
 def _noted_us(stored: Stored) -> int:

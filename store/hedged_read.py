@@ -119,5 +119,5 @@ def no_copy(*, is_corrupt: bool) -> Exception:
     `is_corrupt` means that a replica was found but failed verification.
     """
     if is_corrupt:
-        return Corrupt("NoGoodCopy", "no copy of this data verifies")
+        return Corrupt("NoGoodCopy", "every copy of this data failed verification")
     return Unavailable("NoCopy", "no copy of this data can be reached")

@@ -147,7 +147,7 @@ def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
         record = decode_object(envelope.unseal(meta).record)
         versions = [record, *older_of(record)]
     except msgspec.MsgspecError as error:
-        raise Corrupt("BadRecord", f"a record cannot be understood: {error}") from None
+        raise Corrupt("BadRecord", f"cannot decode a record: {error}") from None
     return itertools.chain.from_iterable(version.blobs() for version in versions)
 
 

@@ -102,7 +102,7 @@ def check_change(
     if old_until_us <= now_us or (bypass and old_mode == GOVERNANCE):
         return
     if new_mode != old_mode or new_until_us < old_until_us:
-        raise Refused("ObjectLocked", f"Retention in {old_mode} mode can only be prolonged.")
+        raise Refused("ObjectLocked", f"Retention in {old_mode} mode can only be extended.")
 
 
 def check_self_contained(
@@ -123,7 +123,8 @@ def check_self_contained(
     if (is_locking and not gained.isdisjoint(ELSEWHERE)) or not gained.isdisjoint(KEYS):
         raise Refused(
             "BytesElsewhere",
-            "Segmented objects and links cannot be locked: upload this one whole, or in parts through S3.",
+            "Segmented objects and symlinks cannot be locked: upload the object in one "
+            "request, or use an S3 multipart upload.",
         )
 
 

@@ -68,7 +68,7 @@ class Purge:
         try:
             await self._registers.mutate(_note_of(record.incarnation), lambda _: note)
         except Full:  # A deletion frees space, so it proceeds without the purge record.
-            log.info("a container is deleted without a note of what is left in it")
+            log.info("devices are full; deleting a container without a purge record")
         return True
 
     def begin(self, handle: Handle) -> None:
@@ -82,7 +82,7 @@ class Purge:
         try:
             await self._finish(incarnation, stage)
         except RingstackError as error:
-            log.info("a deleted container is emptied later: %s", error.message)
+            log.info("purge of a deleted container failed and will be retried: %s", error.message)
 
     async def go_on(self, name: bytes) -> None:
         """Resume the purge whose record has expired. Store errors propagate."""

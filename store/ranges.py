@@ -136,7 +136,7 @@ class Ranges:
                 return await self._page(self._placed(call), summary)
             except Moved as moved:
                 await self._cluster.learn(moved.epoch)
-        raise Unavailable("Moving", "the range keeps moving; try again")
+        raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 
     def _placed(self, call: wire.ListCall) -> wire.ListCall:
         """Return the call with the config of the range's current replicas."""
@@ -214,7 +214,7 @@ class Ranges:
         raise_if_stale(replies)
         if majority.granted(replies):
             return decoded_pages(replies, summary), majority
-        raise Unavailable("NoMajority", "no majority of the index replicas answers")
+        raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
     async def settle(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
@@ -331,7 +331,7 @@ class Ranges:
             # The process that began deleting the container may have crashed.
             except Stale as stale:
                 stage = stale.stage
-        raise Unavailable("Moving", "the range keeps moving; try again")
+        raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 
 
 class Replicas(Protocol[S]):

@@ -186,7 +186,7 @@ class Readers:
                 short = names.object_entry(msgspec.structs.replace(record, manifest=()), b"")
                 await self._registers.mutate(reading.register, lambda _: short)
         except RingstackError as error:
-            log.info("a long read is not noted yet: %s", error.message)
+            log.info("could not write a reader lease yet: %s", error.message)
         if reading.ended:
             await self._remove(reading.register)
 
@@ -199,7 +199,7 @@ class Readers:
         try:
             await self._registers.mutate(note, bury)
         except RingstackError as error:
-            log.info("a note of a read stays: %s", error.message)
+            log.info("could not delete a reader lease: %s", error.message)
 
     # -- Leases of all processes ------------------------------------------------------------------
 

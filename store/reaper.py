@@ -183,7 +183,7 @@ class Reaper:
                     due.append(manifest)
             self._due = (blob for manifest in due for extent in manifest for blob in extent.blobs())
         except RingstackError as error:
-            log.info("replaced blobs stay for now: %s", error.message)
+            log.info("deletion of replaced blobs is postponed: %s", error.message)
         finally:
             self._asking = None
             self._wait(wait_s)

@@ -161,7 +161,7 @@ class Registers:
                 waited > NO_MAJORITY_S or self._majority_unreachable(register)
             )
             if hopeless or waited > limits.READ_DEADLINE_S:
-                raise Unavailable("NoMajority", "no majority of the index replicas answers")
+                raise Unavailable("NoMajority", "no majority of the index replicas is responding")
             await self._pause(tries)
             tries += 1
 
@@ -262,7 +262,7 @@ class Registers:
             async with self._turnstile.turn(key, limits.MUTATION_DEADLINE_S):
                 return await self._mutate(register, decide, attempt)
         except TimeoutError:
-            raise Unavailable("Contended", "too many writers wait for this name") from None
+            raise Unavailable("Contended", "too many concurrent writes to this name") from None
 
     def send_next(
         self,
@@ -431,7 +431,9 @@ class Registers:
             return False
         applied = envelopes.knows(parent, attempt.request_id)
         if applied is None and not attempt.sent:
-            raise UnknownOutcome("Forgotten", "nobody knows any more whether this took effect")
+            raise UnknownOutcome(
+                "Forgotten", "it can no longer be determined whether this request took effect"
+            )
         if applied is None:
             raise UnknownOutcome("UnknownOutcome", "the change may or may not have taken effect")
         return applied
@@ -649,7 +651,7 @@ def _check_size(new: NewRecord, body: bytes) -> None:
     """Raise Refused("RecordTooLarge") if the record exceeds the replicas' limits."""
     if len(new.summary) > wire.SUMMARY_BYTES_MAX or len(body) > RECORD_BYTES_MAX:
         raise Refused(
-            "RecordTooLarge", "the metadata of this name and its older versions is too large"
+            "RecordTooLarge", "the metadata of this object and its older versions is too large"
         )
 
 
@@ -678,14 +680,14 @@ def _fenced_at(judged: Fenced, attempt: _Attempt) -> Unavailable:
 def _raise_if_hopeless(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool) -> None:
     """Raise if a blocked mutation must not be retried."""
     if outcome.full:
-        raise Full("InsufficientStorage", "the devices of this name have no room left")
+        raise Full("InsufficientStorage", "the devices that store this name have no room left")
     if attempt.sent:
         if waited_s > limits.MUTATION_DEADLINE_S - ROUND_TIMEOUT_S:
             raise UnknownOutcome("UnknownOutcome", "the change may or may not take effect")
         return
     hopeless = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
     if hopeless or waited_s > limits.MUTATION_DEADLINE_S:
-        raise Unavailable("NoMajority", "no majority of the index replicas answers")
+        raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
 
 def envelope_of(value: QuorumValue) -> Envelope:

@@ -61,7 +61,7 @@ class _Touch:
             await self._touch_all(anywhere)
             missing = self._missing()
         if missing:
-            raise Unavailable("NotTouched", f"too few copies of {len(missing)} blobs answer")
+            raise Unavailable("NotTouched", f"too few copies of {len(missing)} blobs are reachable")
         self._cluster.observe_generation(self._stamp)
         return self._stamp
 

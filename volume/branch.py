@@ -46,7 +46,7 @@ class BranchTable:
         """Return the row that contains an entry."""
         at = bisect_right(self._firsts, sequence) - 1
         if at < 0:
-            raise Bug("BadBranches", f"entry {sequence} is before the log")
+            raise Bug("BadBranches", f"entry {sequence} precedes the start of the log")
         return self._rows[at]
 
     def end_of(self, sequence: int) -> int | None:

@@ -52,12 +52,12 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
     def places(self) -> dict[int, LeafAddress]:
         """Return the location of every leaf, or raise Corrupt if the root is invalid."""
         if len(self.leaves) % LEAF_ROW.itemsize:
-            raise _bad("has half a row")
+            raise _bad("has a truncated row")
         rows: NDArray[np.void] = np.frombuffer(self.leaves, LEAF_ROW)
         locations = {}
         for leaf, part, start, length in rows.tolist():
             if part >= len(self.parts):
-                raise _bad("names a part that it does not have")
+                raise _bad("references a missing part")
             locations[leaf] = LeafAddress(self.parts[part], start, length)
         return locations
 
@@ -85,10 +85,10 @@ def root_bytes(tail: bytes | memoryview) -> int:
         Corrupt: The trailer is invalid (BadCheckpoint).
     """
     if len(tail) < _TRAILER.size:
-        raise _bad("is cut short")
+        raise _bad("is truncated")
     magic, length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if magic != BASE:
-        raise _bad("is no base")
+        raise _bad("is not a base checkpoint")
     return int(length) + _TRAILER.size
 
 
@@ -101,17 +101,17 @@ def decode_root(tail: bytes | memoryview) -> Root:
     try:
         return _decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise _bad(f"does not decode: {error}") from None
+        raise _bad(f"cannot be decoded: {error}") from None
 
 
 def _verified(tail: bytes | memoryview, expected_magic: bytes) -> bytes:
     if len(tail) < _TRAILER.size:
-        raise _bad("is cut short")
+        raise _bad("is truncated")
     magic, length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     end = len(tail) - _TRAILER.size
     raw = bytes(tail[max(0, end - length) : end])
     if magic != expected_magic or len(raw) != length or xxhash.xxh3_64_intdigest(raw) != digest:
-        raise _bad("does not verify")
+        raise _bad("failed verification")
     return raw
 
 
@@ -131,10 +131,10 @@ def decode_delta(raw: bytes | memoryview) -> Iterator[Entry]:
     at = 0
     while at < len(body):
         if at + 4 > len(body):
-            raise _bad("has half an entry")
+            raise _bad("has a truncated entry")
         (length,) = struct.unpack_from("<I", body, at)
         if not length or at + 4 + length > len(body):
-            raise _bad("has half an entry")
+            raise _bad("has a truncated entry")
         yield decode_footer(memoryview(body)[at + 4 : at + 4 + length])
         at += 4 + length
 

@@ -35,7 +35,7 @@ class Fenced(Refused):
     """Error raised once another attachment has taken over and writes are rejected."""
 
     def __init__(self, volume_id: str) -> None:
-        super().__init__("Fenced", f"volume {volume_id} has been attached elsewhere since")
+        super().__init__("Fenced", f"volume {volume_id} has since been attached elsewhere")
 
 
 class Overtaken(Unavailable):
@@ -45,7 +45,9 @@ class Overtaken(Unavailable):
     """
 
     def __init__(self, volume_id: str) -> None:
-        super().__init__("Overtaken", f"volume {volume_id} has had another writer since")
+        super().__init__(
+            "Overtaken", f"volume {volume_id} has since been taken over by another writer"
+        )
 
 
 class Extent(NamedTuple):

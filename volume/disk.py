@@ -157,7 +157,7 @@ class ViewDisk:
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
         del offset, data, durable
-        raise Refused("ReadOnly", "a view of a volume cannot be written")
+        raise Refused("ReadOnly", "a read-only view of a volume cannot be written")
 
     def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
         del offset, data, on_done
@@ -170,7 +170,7 @@ class ViewDisk:
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
         del offset, length, durable, allocate
-        raise Refused("ReadOnly", "a view of a volume cannot be written")
+        raise Refused("ReadOnly", "a read-only view of a volume cannot be written")
 
     async def flush(self) -> int:
         return self._window.progress.position
@@ -192,7 +192,7 @@ class ViewDisk:
 
     async def resize(self, size: int) -> None:
         del size
-        raise Refused("ReadOnly", "a view of a volume cannot grow")
+        raise Refused("ReadOnly", "a read-only view of a volume cannot be resized")
 
     async def close(self) -> None:
         self._window.close()
@@ -387,7 +387,11 @@ class LogDisk:
     async def resize(self, size: int) -> None:
         check_size(size)
         if size < self.size:
-            raise Conflict("Shrink", f"volume {self.volume_id} has {self.size} bytes already")
+            raise Conflict(
+                "Shrink",
+                f"volume {self.volume_id} cannot shrink below its current size of {self.size} "
+                "bytes",
+            )
         self._writer.log.check()
         await self._site.states.change(self.volume_id, lambda state: grown(state, size))
         self._writer.size = max(self._writer.size, size)

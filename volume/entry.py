@@ -102,7 +102,7 @@ def footer_bytes(tail: bytes | memoryview) -> int:
         Corrupt: The trailer is truncated or invalid.
     """
     if len(tail) < _TRAILER.size:
-        raise _bad("is cut short")
+        raise _bad("is truncated")
     length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if length + _TRAILER.size > FOOTER_BYTES_MAX:
         raise _bad("has a footer that is too long")
@@ -115,24 +115,24 @@ def decode_footer(tail: bytes | memoryview) -> Entry:
     footer = bytes(tail[max(0, len(tail) - total_bytes) : len(tail) - _TRAILER.size])
     length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if len(footer) != length or xxhash.xxh3_64_intdigest(footer) != digest:
-        raise _bad("does not verify")
+        raise _bad("failed verification")
     if length < _HEAD.size:
-        raise _bad("is cut short")
+        raise _bad("is truncated")
     fields = _HEAD.unpack_from(footer)
     magic, kind, version, _, sequence, time_us, size, blocks, count, branch = fields
     if magic != MAGIC or version != VERSION or kind not in {DATA, MOVE, END}:
-        raise _bad("is of an unknown kind")
+        raise _bad("has an unknown format or type")
     if blocks > DATA_BLOCKS_MAX or count > RUNS_MAX or size > SIZE_MAX:
-        raise _bad("is beyond its limits")
+        raise _bad("exceeds the size limits")
     if not 0 < sequence <= SEQUENCE_MAX:
-        raise _bad("has no place in a log")
+        raise _bad("has an invalid sequence number")
     rest = footer[_HEAD.size :]
     successor = ""
     if kind == END:
         successor, rest = _branch(rest[-BRANCH_BYTES:]), rest[:-BRANCH_BYTES]
     shape = _MOVE if kind == MOVE else _RUN
     if len(rest) != count * shape.size:
-        raise _bad("has another number of runs than it says")
+        raise _bad("has a run count that does not match its header")
     runs = [Written(*fields) for fields in shape.iter_unpack(rest)]
     _check_runs(runs, blocks)
     return Entry(kind, _branch(branch), sequence, time_us, size, blocks, runs, successor)
@@ -141,7 +141,7 @@ def decode_footer(tail: bytes | memoryview) -> Entry:
 def _check_runs(runs: Sequence[Written], blocks: int) -> None:
     for run in runs:
         if not run.length or run.block + run.length > BLOCKS_MAX:
-            raise _bad("has a run outside of any volume")
+            raise _bad("has a run beyond the maximum volume size")
         if run.offset != HOLE and run.offset + run.length > blocks:
             raise _bad("has a run outside of its data")
 
@@ -150,9 +150,9 @@ def _branch(raw: bytes) -> str:
     try:
         text = raw.decode("ascii")
     except UnicodeDecodeError:
-        raise _bad("has no branch") from None
+        raise _bad("has an invalid branch ID") from None
     if len(text) != BRANCH_BYTES or not all(char in "0123456789abcdef" for char in text):
-        raise _bad("has no branch")
+        raise _bad("has an invalid branch ID")
     return text
 
 

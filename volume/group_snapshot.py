@@ -58,7 +58,9 @@ async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> lis
             ]
         except Conflict:
             continue
-    raise UnknownOutcome("Contended", "the volumes of the group keep being written")
+    raise UnknownOutcome(
+        "Contended", "the group snapshot failed because of concurrent writes to its volumes"
+    )
 
 
 async def _see(site: VolumeContext, member: Member, load: Load) -> _Observation:
@@ -83,7 +85,7 @@ async def _pin(site: VolumeContext, member: Member, observation: _Observation) -
             return state
         same = (state.newest, state.horizon, state.rows) == (old.newest, old.horizon, old.rows)
         if existing is not None or not same or state.deleted:
-            raise Conflict("Passed", f"volume {member.volume} has gone on")
+            raise Conflict("Passed", f"volume {member.volume} changed during the group snapshot")
         pin = Pin(SNAPSHOT, member.snapshot, end.position, state.size, now_us, state.newest)
         return changed(with_pin(state, pin), rows=end.table.rows)
 

@@ -135,7 +135,7 @@ class StoreKeys:
             raw = key.cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], _bound(key_id))
             return msgspec.msgpack.decode(raw, type=_KeyRecord)
         except (InvalidTag, msgspec.MsgspecError, ValueError):
-            raise Corrupt("BadKey", f"key {key_id} does not verify") from None
+            raise Corrupt("BadKey", f"key {key_id} failed verification") from None
 
     def _sealed(self, key_id: str, record: _KeyRecord) -> bytes:
         self._keyring.reload_if_changed()
@@ -193,7 +193,7 @@ class StoreKeys:
 
 def _checked(key_id: str) -> str:
     if not _ID.match(key_id):
-        raise Refused("BadId", "a key id has 32 hexadecimal digits")
+        raise Refused("BadId", "a key id must be 32 hexadecimal digits")
     return key_id
 
 

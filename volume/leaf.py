@@ -159,11 +159,11 @@ class Leaf:
     def decode(blocks: int, raw: bytes | memoryview) -> Leaf:
         """Decode a leaf of `blocks` blocks, or raise Corrupt("BadLeaf")."""
         if len(raw) < _HEAD.size:
-            raise Corrupt("BadLeaf", "a leaf of a map is cut short")
+            raise Corrupt("BadLeaf", "a block map leaf is truncated")
         granule, width, base = _HEAD.unpack_from(raw)
         sound = granule and granule <= blocks and not blocks % granule and width in {4, 8}
         if not sound or len(raw) != _HEAD.size + blocks // granule * width:
-            raise Corrupt("BadLeaf", "a leaf of a map contradicts itself")
+            raise Corrupt("BadLeaf", "a block map leaf is inconsistent")
         leaf = Leaf(blocks, granule, base)
         kind = "<u4" if width == 4 else "<u8"
         leaf.values = np.frombuffer(raw, kind, offset=_HEAD.size).astype(

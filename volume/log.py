@@ -215,7 +215,7 @@ class Log:
         """Return the error that explains why an entry is not stored yet."""
         if self.trouble is not None:
             return copy_error(self.trouble)
-        return Unavailable("NotDurable", "the log does not advance")
+        return Unavailable("NotDurable", "the volume log is stalled")
 
     def _send(self, ticket: Ticket) -> None:
         """Start storing an entry."""
@@ -274,8 +274,10 @@ class Log:
 
     def _break(self, sequence: int, error: Exception) -> None:
         """End the log after an unexpected error, as a gap would lose all later entries."""
-        log.error("no entry %d of volume %s", sequence, self._row.volume, exc_info=error)
-        self.fail(Bug("BrokenLog", "the attachment has failed, and has to begin again"))
+        log.error(
+            "could not store entry %d of volume %s", sequence, self._row.volume, exc_info=error
+        )
+        self.fail(Bug("BrokenLog", "the attachment has failed; attach the volume again"))
 
     async def _ours(self, entry: Entry) -> bool:
         """Return True if the existing object was stored by this log's earlier attempt."""

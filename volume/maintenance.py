@@ -184,7 +184,7 @@ class Maintenance:
                 else:
                     return
         except RingstackError as error:
-            log.warning("upkeep of volume %s waits: %s", self._row.volume, error)
+            log.warning("maintenance of volume %s is postponed: %s", self._row.volume, error)
         finally:
             self._task = None
 
@@ -381,7 +381,7 @@ class Maintenance:
             if self._small_dead:
                 self._wait_for_quiet()
         except RingstackError as error:
-            log.warning("upkeep of volume %s waits: %s", self._row.volume, error)
+            log.warning("maintenance of volume %s is postponed: %s", self._row.volume, error)
         finally:
             self._task = None
 

@@ -102,7 +102,7 @@ class StoreVolumes:
         except NotFound:
             return None
         if not state.is_of(self._service):
-            raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
+            raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         if not state.deleted:
             return state
         await removal.purge(self._site, volume_id)
@@ -161,7 +161,7 @@ class StoreVolumes:
             state = await self._add(initial)
         kind = (state.first_size, bool(state.key_id), state.origin)
         if kind != (size, encrypted, None) or policy not in {None, state.policy}:
-            raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
+            raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         return state.info()
 
     async def clone(
@@ -185,7 +185,7 @@ class StoreVolumes:
         origin = state.origin
         same = origin is not None and (origin.volume, origin.snapshot) == (source_id, snapshot_id)
         if not same or size not in {None, state.first_size}:
-            raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
+            raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         return state.info()
 
     async def _fork(
@@ -200,7 +200,9 @@ class StoreVolumes:
         source_id = source.id
         pin = source.snapshot(snapshot_id)
         if size is not None and size < pin.size:
-            raise Conflict("Shrink", f"the snapshot has {pin.size} bytes")
+            raise Conflict(
+                "Shrink", f"the clone cannot be smaller than the snapshot ({pin.size} bytes)"
+            )
         now_us = self._env.wall_us()
 
         def change(state: State) -> State:
@@ -294,7 +296,9 @@ class StoreVolumes:
                 return pin
             except (PreconditionFailed, UnknownOutcome):
                 continue
-        raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
+        raise UnknownOutcome(
+            "Contended", f"could not update volume {volume_id} because of concurrent changes"
+        )
 
     async def snapshot_group(self, members: Sequence[tuple[str, str]]) -> list[SnapshotInfo]:
         """Snapshot several (volume, snapshot ID) pairs at one instant.
@@ -339,7 +343,9 @@ class StoreVolumes:
             if loaded.state.owner:
                 await asyncio.sleep(UNNOTICED_S)
             return
-        raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
+        raise UnknownOutcome(
+            "Contended", f"could not update volume {volume_id} because of concurrent changes"
+        )
 
     async def flatten(self, volume_id: str) -> None:
         """Make a clone independent of its parent. Any other attachment is fenced."""
@@ -388,7 +394,10 @@ class StoreVolumes:
             if len(state.rows) > 1:
                 disk.upkeep.start()
             return disk
-        raise UnknownOutcome("Contended", f"volume {volume_id} is attached again and again")
+        raise UnknownOutcome(
+            "Contended",
+            f"could not attach volume {volume_id} because of concurrent attach requests",
+        )
 
     async def _recover(self, loaded: VersionedState) -> Recovered | None:
         """Recover the log to its end, or return None if the state changed meanwhile."""
@@ -478,7 +487,7 @@ class StoreVolumes:
             takewhile(lambda checkpoint: checkpoint.time_us <= time_us, state.checkpoints)
         )
         if time_us < begin_us or not earlier:
-            raise Refused("OutOfRange", "that time is not inside the retention window")
+            raise Refused("OutOfRange", "the requested time is outside the retention window")
         # No entry records a revert, so replay must stop there. Later history starts at the revert's
         # checkpoint.
         until = next(

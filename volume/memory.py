@@ -116,7 +116,10 @@ class MemoryVolume:
         """Grow the volume. A smaller size raises Conflict("Shrink")."""
         check_size(size)
         if size < self.image.size:
-            raise Conflict("Shrink", f"volume {self.id} has {self.image.size} bytes already")
+            raise Conflict(
+                "Shrink",
+                f"volume {self.id} cannot shrink below its current size of {self.image.size} bytes",
+            )
         self.image = self.image._replace(size=size)
 
 
@@ -148,7 +151,7 @@ class MemoryDisk:
 
     def _writable(self) -> None:
         if self.read_only:
-            raise Refused("ReadOnly", "a view of a volume cannot be written")
+            raise Refused("ReadOnly", "a read-only view of a volume cannot be written")
         self.check()
 
     def check(self) -> None:
@@ -331,7 +334,9 @@ class MemoryVolumes:
         if old is not None:
             same = (old.first_size, old.encrypted, old.origin) == (size, encrypted, None)
             if not same or not self._finds(old) or policy not in {None, old.policy}:
-                raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
+                raise Conflict(
+                    "VolumeExists", f"a different volume with ID {volume_id} already exists"
+                )
             return old.info()
         self._volumes[volume_id] = volume = MemoryVolume(
             volume_id,
@@ -359,14 +364,18 @@ class MemoryVolumes:
         if old is not None:
             same = old.origin == (source_id, snapshot_id) and size in {None, old.first_size}
             if not same or not self._finds(old):
-                raise Conflict("VolumeExists", f"volume {volume_id} exists and is another")
+                raise Conflict(
+                    "VolumeExists", f"a different volume with ID {volume_id} already exists"
+                )
             return old.info()
         source, pin = self._volume(source_id, of), self._pin(source_id, snapshot_id, of)
         image = pin.image.copy()
         if size is not None:
             check_size(size)
             if size < image.size:
-                raise Conflict("Shrink", f"the snapshot has {image.size} bytes")
+                raise Conflict(
+                    "Shrink", f"the clone cannot be smaller than the snapshot ({image.size} bytes)"
+                )
             image = image._replace(size=size)
         self._volumes[volume_id] = volume = MemoryVolume(
             volume_id,
@@ -454,7 +463,7 @@ class MemoryVolumes:
     def _at(self, volume: MemoryVolume, time_us: int) -> Image:
         """Return a volume's image at `time_us`, or raise Refused("OutOfRange")."""
         if time_us < self._clock() - volume.retention_s * 1_000_000:
-            raise Refused("OutOfRange", "that time is not inside the retention window")
+            raise Refused("OutOfRange", "the requested time is outside the retention window")
         return next((past for at, past in volume.past if at > time_us), volume.image).copy()
 
     async def changes(

@@ -116,7 +116,7 @@ class Mover:
         for number, group in by_object.items():
             located = await self._find(number)
             if located is None:
-                raise NotFound("NoSuchObject", f"entry {number} of a parent has gone")
+                raise NotFound("NoSuchObject", f"log entry {number} of a parent volume is missing")
             by_entry.append(await self._take(located, group))
         return self._loaded(by_entry)
 

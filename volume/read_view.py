@@ -215,7 +215,7 @@ class Window:
                 return
             except NotFound:
                 await asyncio.sleep(0)
-        raise Corrupt("LostObject", f"entry {run.object_number} of the log has gone")
+        raise Corrupt("LostObject", f"log entry {run.object_number} is missing")
 
     # -- Read-ahead -------------------------------------------------------------------------------
 

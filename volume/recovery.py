@@ -98,7 +98,10 @@ class Recovery:
                 raise
             return None
         if (entry.sequence, entry.branch) != (sequence, row.branch):
-            raise Corrupt("BadEntry", f"entry {sequence} of {row.volume} is another one")
+            raise Corrupt(
+                "BadEntry",
+                f"entry {sequence} of {row.volume} has an unexpected sequence number or branch",
+            )
         return LocatedEntry(entry, piece)
 
     async def _tail(self, piece: Piece, guess: int, measure: object) -> bytes | memoryview:
@@ -137,7 +140,9 @@ class Recovery:
             for entry in tail:
                 progress.apply(entry)
         if progress.position != checkpoint.position:
-            raise Corrupt("BadCheckpoint", f"a checkpoint of {state.id} ends elsewhere")
+            raise Corrupt(
+                "BadCheckpoint", f"a checkpoint of {state.id} ends at an unexpected position"
+            )
         fresh: list[Entry] = []
         table = await self._replay(state, progress, End(until, time_us), fresh)
         return Recovered(progress, table, leaves, base_runs, fresh, tail)

@@ -51,7 +51,9 @@ async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
         except (PreconditionFailed, UnknownOutcome, Overtaken):
             continue
     else:
-        raise UnknownOutcome("Contended", f"volume {volume_id} keeps changing")
+        raise UnknownOutcome(
+            "Contended", f"could not delete volume {volume_id} because of concurrent changes"
+        )
     await purge(site, volume_id)
 
 
@@ -152,7 +154,10 @@ async def _drop(site: VolumeContext, volume_id: str) -> None:
         except Conflict:
             await _empty(site, volume_id)
             await asyncio.sleep(0.01 * turn)
-    raise UnknownOutcome("NotEmpty", f"volume {volume_id} keeps getting objects")
+    raise UnknownOutcome(
+        "NotEmpty",
+        f"could not purge volume {volume_id} because objects are still being written to it",
+    )
 
 
 async def _unpin_parent(site: VolumeContext, parent: str, clone: str) -> None:

@@ -252,11 +252,11 @@ class Ledger:
             Corrupt: The ledger is invalid (BadLedger).
         """
         if len(raw) < _HEAD_BYTES:
-            raise Corrupt("BadLedger", "the ledger of a volume is cut short")
+            raise Corrupt("BadLedger", "the ledger of a volume is truncated")
         first, count, dead, _ = (int(value) for value in np.frombuffer(raw, "<u8", 4))
         expected_bytes = _HEAD_BYTES + 16 * dead + _OBJECT.itemsize * count
         if len(raw) != expected_bytes or not 0 < first < 1 << 48:
-            raise Corrupt("BadLedger", "the ledger of a volume contradicts itself")
+            raise Corrupt("BadLedger", "the ledger of a volume is inconsistent")
         ledger = Ledger(first)
         pairs = np.frombuffer(raw, "<u8", 2 * dead, _HEAD_BYTES).reshape(-1, 2).tolist()
         objects = np.frombuffer(raw, _OBJECT, count, _HEAD_BYTES + 16 * dead)
@@ -271,7 +271,7 @@ class Ledger:
             return
         sound = bool((np.diff(numbers) > 0).all()) and self.first <= int(numbers[0])
         if not sound or not bool((sizes & _SIZE).all()):
-            raise Corrupt("BadLedger", "the ledger of a volume names what cannot be")
+            raise Corrupt("BadLedger", "the ledger of a volume has invalid entries")
         self.blocks = int(((sizes & _SIZE).astype(np.int64) - 1).sum())
         pages = numbers // PAGE
         cuts = [0, *(np.flatnonzero(np.diff(pages)) + 1).tolist(), len(numbers)]

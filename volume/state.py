@@ -186,11 +186,11 @@ def decode_state(raw: bytes | memoryview) -> State:
     try:
         state = _decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise Corrupt("BadState", f"the state of a volume does not decode: {error}") from None
+        raise Corrupt("BadState", f"cannot decode the state of a volume: {error}") from None
     firsts = [row.first for row in state.rows]
     has_local_branch = any(row.volume == state.id for row in state.rows)
     if state.version != VERSION or not state.checkpoints or not has_local_branch:
-        raise Corrupt("BadState", "the state of a volume contradicts itself")
+        raise Corrupt("BadState", "the state of a volume is inconsistent")
     if firsts != sorted(set(firsts)) or not firsts or firsts[0] < 1:
         raise Corrupt("BadState", "the branches of a volume are not in order")
     return state
@@ -216,7 +216,9 @@ def with_pin(state: State, pin: Pin) -> State:
         return state
     is_already_pinned = any(existing.position == pin.position for existing in state.pins)
     if pin.position < state.horizon and not is_already_pinned:
-        raise Conflict("Passed", f"position {pin.position} of volume {state.id} has gone")
+        raise Conflict(
+            "Passed", f"position {pin.position} of volume {state.id} is no longer retained"
+        )
     return changed(state, pins=(*state.pins, pin), position=max(state.position, pin.position))
 
 
@@ -235,7 +237,10 @@ def without_expired(state: State, now_us: int) -> State:
 def grown(state: State, size: int) -> State:
     """Return the state with a new size. A smaller one raises Conflict("Shrink")."""
     if size < state.size:
-        raise Conflict("Shrink", f"volume {state.id} has {state.size} bytes already")
+        raise Conflict(
+            "Shrink",
+            f"volume {state.id} cannot shrink below its current size of {state.size} bytes",
+        )
     return state if size == state.size else changed(state, size=size)
 
 

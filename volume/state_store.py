@@ -79,7 +79,9 @@ class States:
                 await asyncio.sleep(PAUSE_S * min(turn, 10))
             except NotFound:
                 raise NotFound("NoSuchVolume", f"there is no volume {volume_id}") from None
-        raise UnknownOutcome("Contended", f"the state of volume {volume_id} keeps changing")
+        raise UnknownOutcome(
+            "Contended", f"could not update volume {volume_id} because of concurrent changes"
+        )
 
     async def remove(self, volume_id: str) -> None:
         """Delete the state, which is the last object of a volume to be deleted."""

@@ -105,11 +105,11 @@ class Checker:
                 return await others(request)
             caller = caller_of(request)
             if caller is None or caller.node:
-                return error_response(Fault(403, "Ask on the machine that has the control plane."))
+                return error_response(Fault(403, "Run this check on the control plane node."))
             try:
                 return Response(200, [JSON], msgspec.json.encode(await self._answer(request)))
             except msgspec.MsgspecError as error:
-                return error_response(Fault(400, f"The request cannot be read: {error}"))
+                return error_response(Fault(400, f"The request is malformed: {error}"))
             except RingstackError as error:
                 return error_response(Fault(503, error.message))
 

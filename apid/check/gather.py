@@ -94,7 +94,7 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
                 (server_id, name, "") for server_id in msgspec.json.decode(str(unknown_guests))
             ]
         else:
-            notes.append(f"host {name} does not report: its machines were not compared")
+            notes.append(f"host {name} is not reporting: its guests were not compared")
     columns = [column.strip() for column in COLUMNS["compute_server"].split(",")]
     for row in facts["compute_server"]:
         server = dict(zip(columns, row, strict=True))
@@ -121,7 +121,7 @@ async def _daemons(
         try:
             served = await service.nodes.exports(node).rows()
         except RingstackError as error:
-            notes.append(f"what node {node} serves was not compared: {error.message}")
+            notes.append(f"the exports that node {node} serves were not compared: {error.message}")
             continue
         nodes += [(node,), *([("",)] if node == local_node else [])]
         exports += [
@@ -152,7 +152,7 @@ async def _backups(
     results = await asyncio.gather(*(is_there(row) for row in available), return_exceptions=True)
     for row, result in zip(available, results, strict=True):
         if isinstance(result, RingstackError):
-            notes.append(f"backup {row[0]} was not looked for: {result.message}")
+            notes.append(f"backup {row[0]} could not be checked: {result.message}")
         elif isinstance(result, BaseException):
             raise result
         if result:

@@ -63,7 +63,7 @@ class Services(NamedTuple):
                         jobs.parameters, sa.Text
                     ).contains(resource_id)
                     if await rows.count(db, queue.table, at_it):
-                        raise Conflict("Busy", f"something is being done with {resource_id}")
+                        raise Conflict("Busy", f"a job is in progress on {resource_id}")
             yield db
 
     @property
@@ -91,14 +91,14 @@ async def _check_unused(services: Services, attachment_id: str) -> None:
         if await rows.count(
             db, used, disk.c.attachment_id == attachment_id, server.c.deleted_us == 0
         ):
-            raise Conflict("Used", f"a server has attachment {attachment_id}")
+            raise Conflict("Used", f"attachment {attachment_id} is in use by a server")
 
 
 async def close_export(services: Services, about: Row) -> None:
     """Close an export that has no attachment."""
     async with services.block.database.read() as db:
         if await rows.by_id(db, attachments.TABLE, about["id"]):
-            raise Conflict("Used", f"attachment {about['id']} is there")
+            raise Conflict("Used", f"attachment {about['id']} exists")
     await services.block.nodes.exports(about["node"]).close(about["id"])
 
 
@@ -253,7 +253,7 @@ async def remove_machine(services: Services, about: Row) -> None:
     async with services.write(about["id"]) as db:
         row = await rows.by_id(db, servers.TABLE, about["id"])
         if row is not None and not row["deleted_us"]:
-            raise Conflict("Used", f"there is a server {about['id']}")
+            raise Conflict("Used", f"server {about['id']} exists")
         order = {"id": compute.new_id(), "host": about["host"], "server_id": about["id"]}
         await rows.insert(db, sent_state.TABLE, {**order, "devices": []})
         servers.notify_host(db, compute, about["host"])

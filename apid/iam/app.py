@@ -93,7 +93,7 @@ class QueryApi:
         holder: KeyReply = call.request.context[HOLDER]
         if not holder.identity.project_id or holder.identity.access_limited:
             raise QueryFault(
-                "AccessDenied", "Credentials with access rules open nothing here.", 403
+                "AccessDenied", "Credentials with access rules cannot be used with this API.", 403
             )
         if self._service is IAM:
             _check_may(call, holder, action, parameters, changes=operation.changes)

@@ -95,7 +95,7 @@ async def show_user(request: IamRequest) -> Result:
         raise invalid("Must specify userName when calling with non-User credentials")
     if request.holder.policies is not None:
         caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
-        assert caller_row is not None, "the key is theirs"
+        assert caller_row is not None, "the access key belongs to this user"
         return {"User": render_entity(request, caller_row, whole=True)}
     person = await users.get(request.db, identity.user_id)
     row = {**person, "kind": USER, "path": "/", "tags": {}}

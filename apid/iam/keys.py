@@ -50,7 +50,10 @@ async def _user(request: IamRequest) -> Row:
     as `get_entity`.
     """
     if "UserName" not in request.given:
-        raise invalid("Name a user of IAM; your own keys: openstack ec2 credentials create")
+        raise invalid(
+            "Specify an IAM user. To create keys for your own user, run: openstack ec2 "
+            "credentials create"
+        )
     return await get_entity(request, USER)
 
 

@@ -73,7 +73,7 @@ async def _get_mutable_policy(request: IamRequest) -> Row:
     """Return the request's policy, rejecting AWS managed ones with AccessDenied."""
     row = await _get_policy(request)
     if "path" not in row:
-        raise Refused("AccessDenied", "Amazon's own policies cannot be changed.")
+        raise Refused("AccessDenied", "AWS managed policies cannot be modified.")
     return row
 
 

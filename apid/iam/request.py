@@ -39,7 +39,7 @@ def invalid(message: str) -> QueryFault:
 
 def not_built(feature: str) -> QueryFault:
     """Return the 501 error for an AWS feature that is not implemented."""
-    return QueryFault("NotImplemented", f"{feature[:100]} is not built", 501)
+    return QueryFault("NotImplemented", f"{feature[:100]} is not supported", 501)
 
 
 class Page(NamedTuple):

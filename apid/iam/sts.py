@@ -101,7 +101,10 @@ async def assume_role(request: IamRequest) -> Result:
     context |= context_of(principal)
     owner = "" if role is None else ACCOUNT_PREFIX + role["project_id"]
     if role is None or not may_assume(principal, text, owner, _trust(role), context):
-        message = f"User: {arn_of_caller(request)} is not authorized to perform: sts:AssumeRole on resource: {text[:300]}"
+        message = (
+            f"User: {arn_of_caller(request)} is not authorized to perform: sts:AssumeRole on "
+            f"resource: {text[:300]}"
+        )
         raise QueryFault("AccessDenied", message, 403)
     is_chained = bool(request.holder.role)
     longest = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]

@@ -65,7 +65,7 @@ class CloudApi:
         call.allow()
         container, name = call.query.get("container"), call.query.get("name")
         if not container or not name:
-            raise bad_request("container and name say which object is meant")
+            raise bad_request("container and name are required to identify the object")
         account = call.query.get("account") or f"AUTH_{call.identity.project_id}"
         paused = self._service.store.throttle().paused
         with as_faults():
@@ -81,7 +81,7 @@ class CloudApi:
         if status == 404:
             raise Fault(404, "There is no such server.")
         if status != 200:
-            raise Fault(503, f"The compute service answers {status}.")
+            raise Fault(503, f"The compute service returned status {status}.")
         return {"server": body}
 
     async def requests(self, call: ApiRequest) -> dict[str, Any]:
@@ -89,7 +89,7 @@ class CloudApi:
         call.allow()
         count = call.query.get("limit") or "20"
         if not count.isdecimal() or not 0 < int(count[:9]) <= COUNT_MAX:
-            raise bad_request(f"limit is a number from 1 to {COUNT_MAX}")
+            raise bad_request(f"limit must be a number from 1 to {COUNT_MAX}")
         return {"requests": (await self._service.slow.get())[: int(count)]}
 
     async def request(self, call: ApiRequest) -> dict[str, Any]:
@@ -98,5 +98,7 @@ class CloudApi:
         logs, name = self._service.installation.logs, call.variables["request"]
         trace = await self._service.run(lambda: traced(logs, name))
         if trace is None:
-            raise Fault(404, "The logs of this machine know no such request, or no more.")
+            raise Fault(
+                404, "The request was not found in this node's logs; its entry may have expired."
+            )
         return {"request": trace}

@@ -104,8 +104,9 @@ def process_finding(row: dict[str, Any]) -> Finding:
 def advice(name: str, pid: int) -> str:
     """Return advice for an unresponsive daemon."""
     return (
-        f"does not respond: it is started again within a minute, unless it waits for a disk (`ringstack logs supervisor` says what "
-        f"was done); at once with `kill -9 {pid}`; what it did last: `ringstack logs {name}`"
+        "does not respond: it is restarted within a minute unless it is waiting for a disk "
+        f"(see `ringstack logs supervisor`); to restart it immediately, run `kill -9 {pid}`; "
+        f"for its last activity, see `ringstack logs {name}`"
     )
 
 
@@ -127,13 +128,15 @@ def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
     if end is not None:
         days = (end - now).days
         advice = "" if days >= CERTIFICATE_DAYS_MIN else "; renew it (see docs/operations/https.md)"
-        yield Finding("certificate", days >= CERTIFICATE_DAYS_MIN, f"ends in {days} days{advice}")
+        yield Finding(
+            "certificate", days >= CERTIFICATE_DAYS_MIN, f"expires in {days} days{advice}"
+        )
 
 
 def check_capacity(left_s: float | None) -> Iterator[Finding]:
     """Yield a warning if the disks will be full soon at last month's growth rate. Pure."""
     if left_s is not None and left_s < ROOM_DAYS_MIN * 86_400:
-        when = f"full in about {duration(left_s)} at the pace of the last month"
+        when = f"full in about {duration(left_s)} at last month's growth rate"
         yield Finding("space", True, f"{when}: add a disk (`ringstack ring add`)", note=True)
 
 
@@ -147,7 +150,7 @@ async def nodes(env: Env, installation: Installation) -> list[Finding]:
         Finding(
             f"node {row['name']}",
             row["up"],
-            f"answers, ring {row['ring']}" if row["up"] else "does not answer",
+            f"answers, ring {row['ring']}" if row["up"] else "does not respond",
         )
         for row in rows
     ]
@@ -173,14 +176,17 @@ def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
             ids = " ".join(
                 host_agent["id"] for host_agent in agents if host_agent["host"] == agent["host"]
             )
-            advice = f"start it, or if it has left for good: `openstack network agent delete {ids}`"
+            advice = (
+                "start it, or if it was permanently removed, run `openstack network agent "
+                f"delete {ids}`"
+            )
             findings.append(Finding(name, False, f"has not reported for a while; {advice}"))
         findings += [
             Finding(name, True, f"{key}: {reason}", note=True)
             for key, reason in sorted(faults.items())
         ]
         if agent["alive"] and not faults:
-            findings.append(Finding(name, True, "is as it should be"))
+            findings.append(Finding(name, True, "is healthy"))
     return findings
 
 
@@ -221,7 +227,10 @@ async def _devices_of(
     finally:
         link.close()
     if frame is None or frame.status != wire.OK:
-        text = f"does not answer, so nothing is known of {', '.join(paths)}; see `ringstack logs {name}`"
+        text = (
+            f"does not respond, so the state of {', '.join(paths)} is unknown; see `ringstack "
+            f"logs {name}`"
+        )
         return [Finding(name, False, text)]
     statuses = {status.path: status for status in wire.decode_status(frame.body)}
     return [
@@ -234,9 +243,9 @@ async def _devices_of(
 
 def _device_advice(path: Path, daemon: str) -> str:
     """Return advice for a missing or failed device."""
-    cause = f"why: `ringstack logs {daemon}`"
+    cause = f"For the cause, see `ringstack logs {daemon}`"
     if not path.is_dir():
-        cause = f"{path} is not there: mount its disk, or move it back"
+        cause = f"{path} does not exist: mount its disk, or move it back"
     return f"; others stand in. {cause}. It is used again by itself once it is well"
 
 
@@ -244,13 +253,13 @@ def device_finding(status: wire.DeviceStatus, daemon: str, path: Path = Path("/"
     """Return the finding for a device that `daemon` serves from `path`."""
     name = f"device {status.path}"
     if not status.writable:
-        return Finding(name, False, f"takes no writes{_device_advice(path, daemon)}")
+        return Finding(name, False, f"does not accept writes{_device_advice(path, daemon)}")
     text = (
         f"{status.register_count} registers, {status.blob_count} blobs, "
         f"{status.log_bytes / 1e6:.0f} MB used, {status.free_bytes / 1e9:.1f} GB free"
     )
     if status.low:
-        text += "; there is hardly any room: delete something, or add a disk (`ringstack ring add`)"
+        text += "; free space is low: delete data, or add a disk (`ringstack ring add`)"
     if status.doubt:
-        text = f"may have lost something, and learns it again from the others; {text}"
+        text = f"may have lost data and is recovering it from other devices; {text}"
     return Finding(name, True, text, note=bool(status.doubt or status.low))

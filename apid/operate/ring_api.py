@@ -101,7 +101,7 @@ class RingApi:
         slices = call.query.get("slices")
         if slices:
             if not slices.isdecimal() or not 0 < int(slices[:9]) <= SLICES_MAX:
-                raise bad_request(f"slices is a number from 1 to {SLICES_MAX}")
+                raise bad_request(f"slices must be a number from 1 to {SLICES_MAX}")
             body["places"] = places(sight.live, sight.moving, int(slices))
         return body
 

@@ -83,12 +83,16 @@ class Planned(NamedTuple):
 def check_primary_node(installation: Installation) -> None:
     """Raise Conflict unless this is the primary node and no rename is unfinished."""
     if (installation.data / RENAMING).exists():
-        raise Conflict("Renaming", "a change of name or zone was cut off: `ringstack up` ends it")
+        raise Conflict(
+            "Renaming", "a name or zone change was cut off: run `ringstack up` to complete it"
+        )
     if not installation.exists or installation.config().cluster_listen is None:
         return
     primary = Trust(installation.identity).roster().keeper
     if primary != installation.config().node:
-        raise Conflict("NotTheKeeper", f"the ring is kept on node {primary}: change it there")
+        raise Conflict(
+            "NotTheKeeper", f"the ring is managed on primary node {primary}: change it there"
+        )
 
 
 def add_device(installation: Installation, requested: NewDevice, *, made: bool = False) -> Device:
@@ -133,20 +137,21 @@ def _usable(
     directory = Path(requested.path).expanduser().absolute()
     for device in devices_of(devices, requested.node):
         if installation.device_path(device.path) == directory:
-            raise Refused("DeviceTwice", f"{directory} is device {device.id} already")
+            raise Refused("DeviceTwice", f"{directory} is already device {device.id}")
     if made and not directory.is_dir():
         try:
             make_directory(directory)
             leave_to_owner(directory, of=installation.data)
         except OSError:
             raise Refused(
-                "NoDevice", f"{directory} is no directory and none can be made there"
+                "NoDevice", f"{directory} is not a directory and cannot be created"
             ) from None
     if not directory.is_dir() or not installation.takes_device(directory):
         raise Refused(
             "NoDevice",
-            f"{directory} is no empty directory for a device of node {requested.node}: mount a disk there first, "
-            f"or have the command make one: ringstack ring add --path DIRECTORY",
+            f"{directory} is no empty directory for a device of node {requested.node}: mount "
+            "a disk there first, or have the command make one: ringstack ring add --path "
+            "DIRECTORY",
         )
     check_writable(directory)
     return str(directory)
@@ -161,7 +166,10 @@ def _next_address(installation: Installation, node: str, devices: tuple[Device, 
     trust = Trust(installation.identity)
     member = trust.roster().member(node) if trust.exists else None
     if member is None:
-        raise Refused("AddressNeeded", f"say with --address where node {node} serves the device")
+        raise Refused(
+            "AddressNeeded",
+            f"use --address to specify the address at which node {node} serves the device",
+        )
     return next_address(member.address, node_devices, None)
 
 
@@ -235,15 +243,21 @@ def _check_lost(installation: Installation, device: Device, voices: QuorumStatus
 
     The replacement cannot start until the old device is gone, so the change would stall.
     """
-    other_way = f"`ringstack ring add` and `ringstack ring remove {device.id}` exchange it without losing a copy"
+    other_way = (
+        f"use `ringstack ring add` and `ringstack ring remove {device.id}` to replace it "
+        "without losing a replica"
+    )
     if device.id in voices.serving:
-        raise Conflict("NotLost", f"device {device.id} serves, so it is not lost: {other_way}")
+        raise Conflict(
+            "NotLost", f"device {device.id} still serves requests, so it is not lost: {other_way}"
+        )
     if installation.exists and device.node == installation.config().node:
         directory = installation.device_path(device.path)
         if os.path.exists(directory / IDENTITY):  # noqa: PTH110  (a broken disk raises nothing here)
             raise Conflict(
                 "NotLost",
-                f"{directory} still holds a device, and a new one needs it empty: mount the new disk there first. Or {other_way}",
+                f"{directory} still holds a device, but a new device needs an empty "
+                f"directory: mount the new disk there first. Or {other_way}",
             )
 
 
@@ -301,7 +315,11 @@ def apply(
     with store.locked():
         planned = plan(installation, live)
         if reviewed is not None and list(reviewed) != planned.staged:
-            raise Conflict("OtherChanges", "something else has been staged since: look again")
+            raise Conflict(
+                "OtherChanges",
+                "the staged ring changes differ from the plan you reviewed: run `ringstack "
+                "ring plan` again",
+            )
         current, under_way = planned.current, store.goal()
         if under_way is not None and under_way.draft == planned.draft:
             return planned._replace(moving=True)

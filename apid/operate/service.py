@@ -125,7 +125,7 @@ class Service:
                     await self.env.offload(partial(note, self.installation, point))
                     noted_us = point.wall_us
             except (RingstackError, OSError) as error:
-                log.warning("the space that is taken cannot be noted: %s", error)
+                log.warning("could not record disk usage: %s", error)
 
     async def _read_space(self) -> dict[str, Any]:
         return described(await self.env.offload(lambda: history(self.installation)))
@@ -155,7 +155,7 @@ class Service:
         context = RequestContext(self.policy, SERVICE)
         status, body = await self.apps.ask(context, "GET", "/network/v2.0/agents")
         if status != 200:
-            raise Unavailable("Networks", f"the network service answers {status}")
+            raise Unavailable("Networks", f"the network service returned status {status}")
         agents: list[dict[str, Any]] = body["agents"]
         return agents
 

@@ -45,12 +45,12 @@ def describe_shared_disks(file_systems: Mapping[str, int], ring_device_count: in
         return f"The cloud has only one device, so one disk failure loses all data. {remedy}"
     if len(names) == ring_device_count:
         return (
-            f"All {len(names)} devices share one file system, so one disk failure loses all data. "
-            f"{remedy}"
+            f"All {len(names)} devices share one file system, so one disk failure loses all "
+            f"data. {remedy}"
         )
     if len(names) > 1:
         return (
-            f"Devices {', '.join(names)} share one file system, so one disk failure can destroy "
-            "several replicas of the same data. Keep only one device on each disk"
+            f"Devices {', '.join(names)} share one file system, so one disk failure can "
+            "destroy several replicas of the same data. Keep only one device on each disk"
         )
     return None

@@ -128,7 +128,7 @@ def _next_of_register(copies: list[Copy]) -> str:
     if any(copy.state in {"older", "absent", "bad"} for copy in copies):
         return "repair brings the lagging copies up to date within a pass"
     if any(copy.state == "silent" for copy in copies):
-        return "the silent device catches up when it answers again"
+        return "the unresponsive device catches up when it responds again"
     return "nothing: every replica agrees"
 
 
@@ -180,7 +180,10 @@ def _next_of_blob(missing: list[Copy], *, moving: bool, paused: bool) -> str:
     if not missing:
         return "nothing: it is complete"
     if any(copy.state == "silent" for copy in missing):
-        return "a device does not answer; repair completes it when it does, or when it is replaced"
+        return (
+            "a device does not respond; repair completes the blob when the device responds or "
+            "is replaced"
+        )
     if moving:
-        return "it moves when the rebalance goes on" if paused else "it is about to move here"
+        return "it moves when the rebalance resumes" if paused else "it is about to move here"
     return "repair restores the missing copy within a pass"

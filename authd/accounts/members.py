@@ -91,7 +91,7 @@ def _identity_name(row: Row) -> str:
 
 async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
     home = await rows.by_id(db, project, row["project_id"])
-    assert home is not None, "somebody is scoped to it"
+    assert home is not None, "the caller is scoped to this project"
     user_row: Row = {
         "id": row["id"],
         "domain_id": home["domain_id"] or home["id"],

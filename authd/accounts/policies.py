@@ -93,7 +93,10 @@ async def delete(db: Connection, row: Row) -> None:
     if await attached_count(db, row["id"]):
         raise Refused("DeleteConflict", "Cannot delete a policy attached to entities.")
     if len(await versions(db, row)) > 1:
-        text = "This policy has more than one version. Before you delete a policy, you must delete the policy's versions."
+        text = (
+            "This policy has more than one version. Before you delete a policy, you must "
+            "delete the policy's versions."
+        )
         raise Refused("DeleteConflict", text)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
@@ -109,7 +112,10 @@ async def add_version(
 ) -> Row:
     """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
     if len(await versions(db, row)) >= VERSIONS_MAX:
-        text = f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a new version, you must delete an existing version."
+        text = (
+            f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a "
+            "new version, you must delete an existing version."
+        )
         raise Refused("LimitExceeded", text)
     number, now_us = row["last_version"] + 1, authority.now_us()
     await rows.update(db, TABLE, row["id"], {"last_version": number})

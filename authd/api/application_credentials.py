@@ -97,8 +97,8 @@ def time_of(text: str | None, now_us: int) -> int | None:
     us = parsed(text)
     if us is None:
         raise bad_request(
-            "Timestamp not in expected format. The server could not comply with the request since it is"
-            " either malformed or otherwise incorrect."
+            "Timestamp not in expected format. The server could not comply with the request "
+            "since it is either malformed or otherwise incorrect."
         )
     if us <= now_us:
         raise bad_request("The 'expires_at' must not be before now.")
@@ -183,7 +183,9 @@ class ApplicationCredentials:
         if identity.user_id != call.variables["user_id"]:
             raise forbidden("Cannot create an application credential for another user.")
         if attributes.get("project_id") not in {None, identity.project_id}:
-            raise forbidden("An application credential is for the project of the token.")
+            raise forbidden(
+                "An application credential must be for the project that the token is scoped to."
+            )
         now_us = self._authority.now_us()
         secret = attributes.get("secret") or secret_word(
             self._authority.env.random_bytes, SECRET_BYTES

@@ -92,7 +92,8 @@ def check_filters(query: Query) -> None:
             )
         if query.get(INHERITED) and query.get("scope.domain.id"):
             raise bad_request(
-                "Combining effective, domain and inherited filters will always result in an empty list."
+                "Combining effective, domain and inherited filters will always result in an "
+                "empty list."
             )
 
 

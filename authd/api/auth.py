@@ -115,10 +115,10 @@ class Auth:
         try:
             receipt = unseal(self._authority.keyring.keys, presented, RECEIPT_PREFIX)
         except Refused:
-            raise unauthorized("The receipt does not hold.") from None
+            raise unauthorized("The auth receipt is invalid or expired.") from None
         now_us = self._authority.now_us()
         if now_us >= receipt.expires_us or self._authority.revoked.revoked(receipt):
-            raise unauthorized("The receipt does not hold.")
+            raise unauthorized("The auth receipt is invalid or expired.")
         earlier = await of_identity(self._authority, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 

@@ -81,7 +81,7 @@ def check_project(call: ApiRequest, project_id: str | None) -> None:
     Otherwise a token for one project could create a long-term key for another (CVE-2026-43001).
     """
     if project_id != call.identity.project_id and not call.is_allowed("admin_required"):
-        raise forbidden("An EC2 credential is for the project that the token is scoped to.")
+        raise forbidden("An EC2 credential must be for the project that the token is scoped to.")
 
 
 class Credentials:
@@ -183,7 +183,7 @@ class Credentials:
             str(changes.get("type", row["type"])).lower() == EC2,
         )
         if was != becomes:
-            raise bad_request("A credential cannot become or cease to be an EC2 credential.")
+            raise bad_request("A credential's type cannot be changed to or from EC2.")
         if not was or "blob" not in changes:
             return
         old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(changes["blob"])

@@ -108,8 +108,8 @@ class DomainOptions:
             domain_id = await self._domain_id(db, call)
         if domain_id != domains.DEFAULT:
             raise domain_options.invalid(
-                "reading security compliance information for any domain other than the default domain is"
-                " not allowed or supported"
+                "reading security compliance information for any domain other than the "
+                "default domain is not allowed or supported"
             )
         settings = self._authority.settings
         requirements = {name: getattr(settings, name) or None for name in COMPLIANCE}

@@ -190,7 +190,7 @@ class IdentityProviders(_ClientNamedResource):
         }
         async with self._database.write() as db:
             if await rows.by_id(db, users.PROVIDERS, row["id"]) is not None:
-                raise conflict(f"The identity provider {row['id']} exists.")
+                raise conflict(f"The identity provider {row['id']} already exists.")
             await self._check_remote_ids(db, row)
             if row["domain_id"]:
                 await domains.get(db, row["domain_id"])
@@ -278,7 +278,7 @@ class IdentityProviders(_ClientNamedResource):
             await check_mapping(db, row["mapping_id"])
             primary_key = {"idp_id": row["idp_id"], "id": row["id"]}
             if await rows.filter_by(db, users.PROTOCOLS, **primary_key):
-                raise conflict(f"The protocol {row['id']} exists.")
+                raise conflict(f"The protocol {row['id']} already exists.")
             await rows.insert(db, users.PROTOCOLS, row)
         return {"protocol": render_protocol(call, row)}
 
@@ -346,7 +346,7 @@ class Mappings(_ClientNamedResource):
         row = self._row(call)
         async with self._database.write() as db:
             if await rows.by_id(db, users.MAPPINGS, row["id"]) is not None:
-                raise conflict(f"The mapping {row['id']} exists.")
+                raise conflict(f"The mapping {row['id']} already exists.")
             await rows.insert(db, users.MAPPINGS, row)
         return {MAPPING: render_mapping(call, row)}
 
@@ -408,7 +408,7 @@ class ServiceProviders(_ClientNamedResource):
         }
         async with self._database.write() as db:
             if await rows.by_id(db, users.SERVICES, row["id"]) is not None:
-                raise conflict(f"The service provider {row['id']} exists.")
+                raise conflict(f"The service provider {row['id']} already exists.")
             await rows.insert(db, users.SERVICES, row)
         return {SERVICE: render_service_provider(call, row)}
 

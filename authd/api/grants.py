@@ -181,11 +181,11 @@ def check_domain(subject: Subject) -> None:
         return
     if subject.target == grants.SYSTEM:
         raise bad_request(
-            f"Role {subject.role_id} is a domain-specific role. Unable to use a domain-specific role in a"
-            " system assignment."
+            f"Role {subject.role_id} is a domain-specific role. Unable to use a "
+            "domain-specific role in a system assignment."
         )
     if subject.target[0] == "project" and domain_id != subject.target_domain_id:
         raise forbidden(
-            f"Project {subject.target[1]} must be in the same domain as the role {subject.role_id} being"
-            " assigned."
+            f"Project {subject.target[1]} must be in the same domain as the role "
+            f"{subject.role_id} being assigned."
         )

@@ -206,7 +206,7 @@ class Limits:
         async with self._database.write() as db:
             for attributes in call.body["limits"]:
                 if bool(attributes.get("project_id")) == bool(attributes.get("domain_id")):
-                    raise bad_request("A limit is either of a project or of a domain.")
+                    raise bad_request("A limit must have exactly one of project_id and domain_id.")
                 row: Row = {
                     "description": None,
                     **attributes,

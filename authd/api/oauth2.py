@@ -44,7 +44,9 @@ class OAuth2:
         """Issue an access token for an application credential."""
         fields = form_of(call)
         if fields is None:
-            return refused(400, "invalid_request", "The body must be a form, each field once.")
+            return refused(
+                400, "invalid_request", "The body must be form-encoded, with no repeated fields."
+            )
         client = client_of(call.request.header("authorization") or "", fields)
         if client is None:
             return refused(401, "invalid_client", "Client authentication failed.")

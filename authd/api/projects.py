@@ -78,7 +78,9 @@ def default_domain_id(identity: Identity) -> str:
     if not domain_id and identity.system:
         domain_id = domains.DEFAULT
     if not domain_id:
-        raise bad_request("domain_id is required: the token has no scope to take it from.")
+        raise bad_request(
+            "domain_id is required because the token is not scoped to a domain or project."
+        )
     return domain_id
 
 
@@ -137,7 +139,9 @@ class Projects:
         domain_id = attributes.get("domain_id") or ""
         if is_domain:
             if domain_id or attributes.get("parent_id"):
-                raise bad_request("A project that acts as a domain has no domain and no parent.")
+                raise bad_request(
+                    "A project that acts as a domain cannot have a domain or a parent."
+                )
         elif not domain_id:
             domain_id = default_domain_id(call.identity)
         return {
@@ -162,7 +166,7 @@ class Projects:
             for field in ("parents", "subtree"):
                 as_list, as_ids = query.flag(f"{field}_as_list"), query.flag(f"{field}_as_ids")
                 if as_list and as_ids:
-                    raise bad_request(f"{field}_as_list and {field}_as_ids exclude each other.")
+                    raise bad_request(f"{field}_as_list and {field}_as_ids are mutually exclusive.")
                 if not as_list and not as_ids:
                     continue
                 find = projects.parents if field == "parents" else projects.subtree

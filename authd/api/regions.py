@@ -78,7 +78,7 @@ class Regions:
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         if len(row["id"]) > 255:
-            raise bad_request("The id of a region has at most 255 characters.")
+            raise bad_request("A region ID must be at most 255 characters long.")
         async with self._database.write() as db:
             await regions.create(db, row)
         return {"region": render(call, row)}

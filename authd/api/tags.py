@@ -82,7 +82,9 @@ class Tags:
         async with self._database.write() as db:
             row = await self._get(db, call)
             if not NAME.fullmatch(value):
-                raise bad_request("A tag has 1 to 255 characters, neither comma nor slash.")
+                raise bad_request(
+                    "A tag must have 1 to 255 characters and must not contain a comma or slash."
+                )
             await tags.replace(db, row["id"], [*await tags.of(db, row["id"]), value])
         tag_url = call.url("v3", "projects", row["id"], "tags", value)
         return ApiResponse(None, 201, (("Location", tag_url),))

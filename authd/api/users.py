@@ -368,7 +368,8 @@ def expiry_filter(query: Query) -> Callable[[int | None], bool]:
     compare, threshold_us = COMPARATORS.get(name), parsed(text)
     if compare is None or threshold_us is None:
         raise bad_request(
-            "Expecting password_expires_at as an operator (lt, lte, gt, gte, eq, neq), a colon and a time."
+            "Expecting password_expires_at as an operator (lt, lte, gt, gte, eq, neq), a "
+            "colon and a time."
         )
     return lambda us: us is not None and compare(us, threshold_us)
 

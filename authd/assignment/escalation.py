@@ -83,6 +83,6 @@ async def _check(
             target["project"] = {"domain_id": project_row["domain_id"] or project_row["id"]}
         if not call.is_allowed(RULE, **target):
             raise forbidden(
-                "You are not authorized to change who can do more than you may grant:"
-                f" {power['name']} on {power['target']} {power['target_id']}."
+                "You are not authorized to modify a user or group with a role that you cannot "
+                f"grant: {power['name']} on {power['target']} {power['target_id']}."
             )

@@ -74,8 +74,8 @@ async def delete(db: Connection, row: Row) -> None:
         used = sa.select(table.c.id).where(table.c.region_id.in_(ids))
         if await rows.fetch_one(db, used) is not None:
             raise forbidden(
-                f"Unable to delete region {row['id']} because it or its child regions have associated"
-                " endpoints or limits."
+                f"Unable to delete region {row['id']} because it or its child regions have "
+                "associated endpoints or limits."
             )
     for region_id in reversed(ids):
         await rows.delete(db, TABLE, TABLE.c.id == region_id)

@@ -85,13 +85,13 @@ async def create(
         _bound_end(row, maker)
     if await get_by_name(db, row["user_id"], row["name"]) is not None:
         raise conflict(
-            "Conflict occurred attempting to store application_credential - Duplicate entry found"
-            f" with name {row['name']}."
+            "Conflict occurred attempting to store application_credential - Duplicate entry "
+            f"found with name {row['name']}."
         )
     if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= OF_USER_MAX:
         raise forbidden(
-            f"Unable to create additional application credentials, maximum of {OF_USER_MAX} already exceeded"
-            " for user."
+            f"Unable to create additional application credentials, maximum of {OF_USER_MAX} "
+            "already exceeded for user."
         )
     await rows.insert(db, TABLE, row)
     role_links = [{"credential_id": row["id"], "role_id": role_id} for role_id in role_ids]
@@ -111,7 +111,9 @@ def _bound_end(row: Row, maker: Row) -> None:
     if row["expires_us"] is None:
         row["expires_us"] = maker["expires_us"]
     elif maker["expires_us"] is not None and row["expires_us"] > maker["expires_us"]:
-        raise forbidden("An application credential must not outlive the one that makes it.")
+        raise forbidden(
+            "An application credential must not expire later than the credential that creates it."
+        )
 
 
 async def _check_rules_below(db: Connection, row: Row, maker: Row) -> None:
@@ -124,7 +126,10 @@ async def _check_rules_below(db: Connection, row: Row, maker: Row) -> None:
         for credential in (maker, row)
     ]
     if not child_rules or not child_rules <= parent_rules:
-        raise forbidden("An application credential with access rules can only pass on these.")
+        raise forbidden(
+            "An application credential with access rules can only create credentials with a "
+            "subset of those rules."
+        )
 
 
 async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]]) -> list[str]:
@@ -153,7 +158,8 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
         rule_ids[ids_by_parts[parts]] = None
     if len(existing) + len(fresh) > RULES_OF_USER_MAX:
         raise forbidden(
-            f"A user has at most {RULES_OF_USER_MAX} access rules; delete some that are not used."
+            f"A user can have at most {RULES_OF_USER_MAX} access rules; delete some that are "
+            "not used."
         )
     await rows.insert_all(db, RULES, fresh)
     return list(rule_ids)

@@ -121,7 +121,8 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
     """
     if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= OF_USER_MAX:
         raise forbidden(
-            f"Unable to create additional credentials, maximum of {OF_USER_MAX} already exceeded for user."
+            f"Unable to create additional credentials, maximum of {OF_USER_MAX} already "
+            "exceeded for user."
         )
     if await rows.by_id(db, TABLE, row["id"]) is not None:
         raise conflict(f"Conflict occurred attempting to store credential - {row['id']} exists.")

@@ -32,8 +32,8 @@ def refuse_for_application_credentials(identity: Identity, *, change: bool) -> N
     if identity.application_credential_id:
         if change:
             raise forbidden(
-                "Using method 'application_credential' is not allowed for managing additional"
-                " application credentials."
+                "Using method 'application_credential' is not allowed for managing additional "
+                "application credentials."
             )
     elif identity.trust_id or delegated(identity):
         raise forbidden("Application credentials cannot be managed by delegation.")
@@ -59,4 +59,4 @@ def refuse_other_trusts(identity: Identity, parent_id: str | None) -> None:
     `parent_id` is the parent of the trust to delete.
     """
     if identity.trust_id and identity.trust_id != parent_id:
-        raise forbidden("A trust removes none but those that were made of it.")
+        raise forbidden("A trust-scoped token can only delete trusts redelegated from its trust.")

@@ -25,7 +25,8 @@ def depth_of(attributes: dict[str, Any]) -> int:
         return 0
     if requested_depth is not None and requested_depth > REDELEGATION_MAX:
         raise forbidden(
-            f"Requested redelegation depth of {requested_depth} is greater than allowed {REDELEGATION_MAX}"
+            f"Requested redelegation depth of {requested_depth} is greater than allowed "
+            f"{REDELEGATION_MAX}"
         )
     if attributes.get("remaining_uses") is not None:
         raise bad_request("remaining_uses must not be set if redelegation is allowed")
@@ -36,16 +37,16 @@ def depth_below(parent_depth: int, attributes: dict[str, Any]) -> int:
     """Return the redelegation depth of a trust created with another trust's token."""
     if not 0 < parent_depth <= REDELEGATION_MAX:
         raise forbidden(
-            f"Remaining redelegation depth of {parent_depth} out of allowed range of"
-            f" [0..{REDELEGATION_MAX}]"
+            f"Remaining redelegation depth of {parent_depth} out of allowed range of "
+            f"[0..{REDELEGATION_MAX}]"
         )
     if not depth_of(attributes):
         return 0
     requested_depth = attributes.get("redelegation_count")
     if requested_depth not in {None, parent_depth - 1}:
         raise forbidden(
-            'Modifying "redelegation_count" upon redelegation is forbidden. Omitting this parameter is'
-            " advised."
+            'Modifying "redelegation_count" upon redelegation is forbidden. Omitting this '
+            "parameter is advised."
         )
     return parent_depth - 1
 
@@ -76,9 +77,9 @@ def check_below(
     if not set(roles) <= set(parent_roles):
         raise forbidden("Some of requested roles are not in redelegated trust")
     if attributes.get("project_id") != parent["project_id"]:
-        raise forbidden("A redelegated trust is for the same project")
+        raise forbidden("A redelegated trust must be for the same project as its parent trust")
     if attributes["impersonation"] and not parent["impersonation"]:
         raise forbidden(
-            "Impersonation is not allowed because redelegated trust does not specify impersonation."
-            f" Redelegated trust id: {parent['id']}"
+            "Impersonation is not allowed because redelegated trust does not specify "
+            f"impersonation. Redelegated trust id: {parent['id']}"
         )

@@ -29,7 +29,7 @@ async def with_trust(authority: Service, proof: AuthResult, trust_id: str) -> Au
         left = row["remaining_uses"]
         if left is not None:
             if left <= 0:
-                raise forbidden("The trust has been used as often as it may.")
+                raise forbidden("The trust has no remaining uses.")
             changes = {"remaining_uses": left - 1}
             await db.execute(sa.update(trust).where(trust.c.id == trust_id).values(changes))
     return proof._replace(trust=row)

@@ -59,7 +59,7 @@ async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
     siblings = (TABLE.c.trustor_user_id == row["trustor_user_id"], parent)
     await rows.delete(db, TABLE, *siblings, over, alone)
     if await rows.count(db, TABLE, *siblings) >= OF_USER_MAX:
-        raise forbidden(f"A user gives at most {OF_USER_MAX} trusts; delete some first.")
+        raise forbidden(f"A user can create at most {OF_USER_MAX} trusts; delete some first.")
     await rows.insert(db, TABLE, row)
     for role_id in sorted(role_ids):
         await rows.insert(db, ROLES, {"trust_id": row["id"], "role_id": role_id})

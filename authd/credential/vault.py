@@ -57,4 +57,6 @@ class Vault:
         try:
             return key.cipher.decrypt(nonce, ciphertext, _DOMAIN + name.encode()).decode()
         except InvalidTag:
-            raise Corrupt("BadCredential", f"credential {name} does not verify") from None
+            raise Corrupt(
+                "BadCredential", f"credential {name} failed integrity verification"
+            ) from None

@@ -99,16 +99,15 @@ def check_rules(rules: Any) -> None:
             kinds = [kind for kind in KINDS if kind in remote]
             if len(kinds) > 1:
                 raise bad_request(
-                    "A remote rule has one of any_one_of, not_any_of, blacklist, whitelist."
+                    "A remote rule can have only one of any_one_of, not_any_of, blacklist, "
+                    "whitelist."
                 )
             passed_on += not kinds or kinds[0] in {"blacklist", "whitelist"}
             if remote.get("regex"):
                 _check_patterns(remote[kinds[0]] if kinds else [])
         for match in PLACE.finditer(repr(rule["local"])):
             if int(match[1]) >= passed_on:
-                raise bad_request(
-                    f"The local rule uses {match[0]}, which no remote rule passes on."
-                )
+                raise bad_request(f"The local rule uses {match[0]}, which no remote rule provides.")
 
 
 def _check_patterns(patterns: list[str]) -> None:
@@ -116,7 +115,7 @@ def _check_patterns(patterns: list[str]) -> None:
         try:
             re.compile(pattern)
         except (re.error, RecursionError, OverflowError):
-            raise bad_request("A regular expression of the mapping cannot be read.") from None
+            raise bad_request("The mapping contains an invalid regular expression.") from None
 
 
 def claims_of(document: Mapping[str, Any]) -> dict[str, list[str]]:
@@ -150,11 +149,11 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
             parts += [_filled(local, values) for local in rule["local"]]
     users = [part["user"] for part in parts if part.get("user")]
     if not users:
-        raise unauthorized("No mapping rule fits, so nobody is known here.")
+        raise unauthorized("No mapping rule matches this federated user.")
     user = users[0]
     name, own_id = _single(user.get("name", "")), _single(user.get("id", ""))
     if not name and not own_id:
-        raise unauthorized("No mapping rule fits, so nobody is known here.")
+        raise unauthorized("No mapping rule matches this federated user.")
     return Mapped(
         MappedUser(
             user.get("type", "ephemeral"),
@@ -226,7 +225,7 @@ def _single(value: Any) -> str:
     """Return a single value, or "" for none. Raise a 401 Fault if there are several."""
     if isinstance(value, list):
         if len(value) > 1:
-            raise unauthorized("The mapping gives several values where one is needed.")
+            raise unauthorized("The mapping produces several values where exactly one is required.")
         return str(value[0]) if value else ""
     return str(value)
 

@@ -84,14 +84,14 @@ class OpenIdConnect:
         try:
             raw = self._path.read_text()
         except FileNotFoundError:
-            raise unauthorized("The identity provider has no settings here.") from None
+            raise unauthorized("The identity provider is not configured.") from None
         try:
             config = msgspec.yaml.decode(raw, type=_Providers)
         except msgspec.MsgspecError as error:
             raise Corrupt("BadFile", f"{self._path}: {error}") from None
         provider = config.providers.get(idp_id)
         if provider is None:
-            raise unauthorized("The identity provider has no settings here.")
+            raise unauthorized("The identity provider is not configured.")
         return provider
 
     async def claims(self, idp_id: str, token: str) -> dict[str, Any]:
@@ -186,7 +186,10 @@ class OpenIdConnect:
         base = provider.issuer.rstrip("/")
         document = await self._fetch(f"{base}/.well-known/openid-configuration", {})
         if document.get("issuer") != provider.issuer:
-            raise Fault(503, "The identity provider publishes another issuer.")
+            raise Fault(
+                503,
+                "The identity provider's published issuer does not match the configured issuer.",
+            )
         keys = await self._fetch(str(document.get("jwks_uri", "")), {})
         try:
             metadata = _ProviderMetadata(document, jwt.PyJWKSet.from_dict(keys), now_us)
@@ -201,7 +204,7 @@ class OpenIdConnect:
         """Fetch a JSON object from a URL, or raise a 503 Fault."""
         parts = urlsplit(url)
         if parts.scheme != "https" and not (parts.scheme == "http" and parts.hostname in LOOPBACK):
-            raise Fault(503, "Identity providers are asked over TLS only.")
+            raise Fault(503, "Identity provider URLs must use TLS.")
         headers = {**headers, "Accept": "application/json"}
         if body is not None:
             headers["Content-Type"] = "application/x-www-form-urlencoded"
@@ -220,13 +223,13 @@ class OpenIdConnect:
         ) as error:  # ValueError: the token is not a valid header value.
             # Login is unauthenticated, so the reason goes only to the log.
             reason = error.message if isinstance(error, Unavailable) else "a header cannot be sent"
-            log.warning("asking the identity provider at %s failed: %s", url, reason)
-            raise Fault(503, "The identity provider does not answer.") from None
+            log.warning("request to the identity provider at %s failed: %s", url, reason)
+            raise Fault(503, "The identity provider does not respond.") from None
         if reply.status != 200:
-            raise Fault(503, f"The identity provider answers {reply.status}.")
+            raise Fault(503, f"The identity provider returned status {reply.status}.")
         document = reply.json()
         if not isinstance(document, dict):
-            raise Fault(503, "The identity provider's answer is not an object.")
+            raise Fault(503, "The identity provider's response is not a JSON object.")
         return document
 
 

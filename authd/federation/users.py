@@ -158,5 +158,7 @@ async def _provision(
         for role_name in role_names:
             role = await roles.get_by_name(db, "", role_name)
             if role is None:
-                raise unauthorized(f"The mapping names a role that is not there: {role_name}.")
+                raise unauthorized(
+                    f"The mapping refers to a role that does not exist: {role_name}."
+                )
             await grants.grant(db, ("user", user["id"]), ("project", project["id"]), role["id"])

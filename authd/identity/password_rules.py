@@ -19,7 +19,7 @@ SECOND_US = 1_000_000
 def check_strength(settings: Settings, password: str) -> None:
     """Raise a 400 Fault unless the start of the password matches the pattern."""
     if settings.password_regex and not re.match(settings.password_regex, password):
-        reason = settings.password_regex_description or "it does not match the pattern that is set"
+        reason = settings.password_regex_description or "it does not match the configured pattern"
         raise bad_request(f"The password does not match the requirements: {reason}.")
 
 
@@ -77,10 +77,11 @@ def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
     left_us = current["created_us"] + settings.minimum_password_age_days * DAY_US - now_us
     if left_us > 0:
         raise bad_request(
-            "You cannot change your password at this time due to the minimum password age. Once you change"
-            f" your password, it must be used for {settings.minimum_password_age_days} day(s) before it"
-            f" can be changed. Please try again in {-(-left_us // DAY_US)} day(s) or contact your"
-            " administrator to reset your password."
+            "You cannot change your password at this time due to the minimum password age. "
+            "Once you change your password, it must be used for "
+            f"{settings.minimum_password_age_days} day(s) before it can be changed. Please "
+            f"try again in {-(-left_us // DAY_US)} day(s) or contact your administrator to "
+            "reset your password."
         )
 
 
@@ -88,14 +89,14 @@ def check_changeable(options: dict[str, Any]) -> None:
     """Raise a 400 Fault if an administrator has locked the password."""
     if options.get("lock_password"):
         raise bad_request(
-            "You cannot change your password at this time due to password policy disallowing password"
-            " changes. Please contact your administrator to reset your password."
+            "You cannot change your password at this time due to password policy disallowing "
+            "password changes. Please contact your administrator to reset your password."
         )
 
 
 def used_before(settings: Settings) -> Exception:
     """Return the error for a recently used password."""
     return bad_request(
-        "The new password cannot be identical to a previous password. The total number which includes the"
-        f" new password must be unique is {settings.unique_last_password_count}."
+        "The new password cannot be identical to a previous password. The total number which "
+        f"includes the new password must be unique is {settings.unique_last_password_count}."
     )

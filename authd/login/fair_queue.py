@@ -88,7 +88,7 @@ class FairQueue:
         path = _path(source, familiar=familiar)
         if self._line.waiting(path if familiar else path[:2]) >= WAITING_MAX:
             retry = (("Retry-After", str(RETRY_S)),)
-            raise Fault(429, "Too many log-ins at once. Try again in a moment.", headers=retry)
+            raise Fault(429, "Too many concurrent logins. Try again in a moment.", headers=retry)
 
     async def _wait(self, source: LoginSource, *, familiar: bool) -> None:
         self.check_capacity(source, familiar=familiar)

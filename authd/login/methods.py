@@ -94,7 +94,9 @@ async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -
     except Refused:
         raise not_found("token", "the token that was presented") from None
     if identity.trust_id or mfa_rules.SIGNED.intersection(identity.methods):
-        raise forbidden("A token of a trust or of a signature cannot be used to get another token.")
+        raise forbidden(
+            "A token issued for a trust or a signature cannot be used to get another token."
+        )
     return await of_identity(authority, identity)
 
 

@@ -67,8 +67,8 @@ def scope_of(value: Any) -> Scope:
     ]
     if len(kinds) != 1 or len(value) != 1:
         raise bad_request(
-            "Expecting to find exactly one of project, domain, system, OS-TRUST:trust or unscoped in"
-            " scope."
+            "Expecting to find exactly one of project, domain, system, OS-TRUST:trust or "
+            "unscoped in scope."
         )
     kind = kinds[0]
     if kind == "unscoped":

@@ -36,8 +36,8 @@ async def create(db: Connection, row: Row) -> None:
     existing = await get_by_name(db, row["name"]) or await rows.by_id(db, TABLE, row["id"])
     if existing is not None:
         raise conflict(
-            "Conflict occurred attempting to store domain - it is not permitted to have two domains"
-            f" with the same name or id: {row['name']}."
+            "Conflict occurred attempting to store domain - it is not permitted to have two "
+            f"domains with the same name or id: {row['name']}."
         )
     await rows.insert(db, TABLE, {**row, "is_domain": True, "domain_id": "", "parent_id": ""})
 

@@ -13,8 +13,8 @@ from core.api.fault import forbidden
 DESCRIPTIONS = {
     "flat": "Limits of a project do not depend on those of any other project or domain.",
     "strict_two_level": (
-        "The limit of a project may not exceed that of its domain, which is two levels in all; usage of"
-        " the projects of a domain counts against the limit of the domain."
+        "The hierarchy has two levels. A project's limit may not exceed its domain's limit, and "
+        "project usage counts against the domain's limit."
     ),
 }
 UNLIMITED = -1
@@ -31,7 +31,8 @@ def check_project(model: str, limit: int, domain_limit: int) -> None:
     """Raise a 403 Fault if the model forbids a project limit above its domain's."""
     if model == "strict_two_level" and exceeds(limit, domain_limit):
         raise forbidden(
-            f"Invalid resource limit: {limit} of the project is more than {domain_limit} of its domain."
+            f"Invalid resource limit: {limit} of the project is more than {domain_limit} of "
+            "its domain."
         )
 
 
@@ -40,5 +41,6 @@ def check_domain(model: str, limit: int, project_limits: Iterable[int]) -> None:
     for project_limit in project_limits:
         if model == "strict_two_level" and exceeds(project_limit, limit):
             raise forbidden(
-                f"Invalid resource limit: {limit} of the domain is less than {project_limit} of a project in it."
+                f"Invalid resource limit: {limit} of the domain is less than {project_limit} "
+                "of a project in it."
             )

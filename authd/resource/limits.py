@@ -66,8 +66,8 @@ async def delete_registered(db: Connection, row: Row) -> None:
 async def _check_unused(db: Connection, row: Row) -> None:
     if await rows.filter_by(db, LIMITS, registered_limit_id=row["id"]):
         raise forbidden(
-            f"Unable to update or delete registered limit {row['id']} because there are project limits"
-            " associated with it."
+            f"Unable to update or delete registered limit {row['id']} because there are "
+            "project limits associated with it."
         )
 
 

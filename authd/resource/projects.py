@@ -86,8 +86,8 @@ async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) ->
     other = await get_by_name(db, domain_id, name)
     if other is not None and other["id"] != own_id:
         raise conflict(
-            "Conflict occurred attempting to store project - it is not permitted to have two projects"
-            f" with the same name in the same domain: {name}."
+            "Conflict occurred attempting to store project - it is not permitted to have two "
+            f"projects with the same name in the same domain: {name}."
         )
 
 

@@ -38,7 +38,7 @@ async def joined(db: Connection, project_rows: Sequence[Row]) -> list[Row]:
 async def replace(db: Connection, project_id: str, names: Collection[str]) -> None:
     """Replace a project's tags, or raise a 400 Fault if there are too many."""
     if len(set(names)) > COUNT_MAX:
-        raise bad_request(f"A project has at most {COUNT_MAX} tags.")
+        raise bad_request(f"A project can have at most {COUNT_MAX} tags.")
     await rows.delete(db, TABLE, TABLE.c.project_id == project_id)
     for name in sorted(set(names)):
         await rows.insert(db, TABLE, {"project_id": project_id, "name": name})

@@ -174,7 +174,7 @@ async def _roles(db: Connection, proof: AuthResult, target: str, target_id: str)
     user = proof.user
     role_rows = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(proof))
     if not role_rows:
-        raise unauthorized(f"User {user['id']} has no access to the {target} that was asked for.")
+        raise unauthorized(f"User {user['id']} has no access to the requested {target}.")
     return tuple(role["name"] for role in role_rows)
 
 

@@ -49,7 +49,7 @@ class DaemonNodes:
             return self._own
         member = self._member(node)
         if member is None:
-            raise NotFound("NoNode", f"there is no node {node} any more")
+            raise NotFound("NoNode", f"node {node} no longer exists")
         line = self._others.get(member.address)
         if line is None:
             line = DaemonExports(self._env, member.address, self._key, trust=self._trust, node=node)

@@ -90,7 +90,7 @@ class Host:
         self._key = key
         spools = spool_root(path.with_name("spool"))
         if spools is None:
-            raise Corrupt("NoBootId", "the kernel does not say which boot this is (no /proc?)")
+            raise Corrupt("NoBootId", "cannot read the kernel boot ID (is /proc mounted?)")
         self._spools = spools
         served = read_served(path)  # The file contains only this node's exports.
         self._calls = {call.name: call for call in served.exports}
@@ -122,7 +122,9 @@ class Host:
                 await self._end_lost(call.volume_id)
             before = self._calls.get(call.name)
             if before is not None and not is_same(before, call):
-                raise Conflict("ExportExists", f"{call.name} is an export of something else")
+                raise Conflict(
+                    "ExportExists", f"export {call.name} already exists with different parameters"
+                )
             export = self._server.export(call.name)
             if export is None:
                 export = await self._begin(call, new=before is None)
@@ -185,7 +187,9 @@ class Host:
         check_name(call.name)
         async with self._lock:
             if call.name in self._calls:
-                raise Conflict("ExportExists", f"{call.name} is an export of this node")
+                raise Conflict(
+                    "ExportExists", f"{call.name} is already a local export on this node"
+                )
             if self._relay_calls.get(call.name) != call:
                 await self._end_relay(call.name)
                 self._write(relays={**self._relay_calls, call.name: call})
@@ -248,7 +252,11 @@ class Host:
                 return await self._attach(call, anew=anew)
             except Overtaken as error:
                 log.info("%s: %s", call.name, error.message)
-        raise Unavailable("Contended", f"volume {call.volume_id} is attached again and again")
+        raise Unavailable(
+            "Contended",
+            f"could not attach volume {call.volume_id} because of concurrent attach requests; "
+            "retry later",
+        )
 
     async def _attach(self, call: OpenCall, *, anew: bool) -> SpooledDisk:
         """Resume this node's attachment, or start a new one if it ended and `anew` is set.
@@ -265,7 +273,7 @@ class Host:
             if not anew:
                 raise elsewhere(info)
             if call.after and call.after != info.writer:
-                raise Unavailable("Late", f"volume {volume_id} has been attached since")
+                raise Unavailable("Late", f"volume {volume_id} has a newer attachment")
             spool.remove()  # Discard the previous attachment's spool and exports.
             others = [
                 other for other in self._calls.values() if disk_key_of(other) != disk_key_of(call)
@@ -323,7 +331,7 @@ class Host:
         try:
             await self._serve(call, anew=False)
         except (NotFound, Conflict) as error:
-            log.warning("%s is served no longer: %s", call.name, error.message)
+            log.warning("%s is no longer exported: %s", call.name, error.message)
             self._forget(call)
 
     async def watch(self) -> None:
@@ -342,7 +350,7 @@ class Host:
                 async with self._lock:
                     await self._end_lost(volume_id)
             except (RingstackError, OSError) as error:
-                log.info("volume %s could not be looked at: %s", volume_id, error)
+                log.info("could not check volume %s: %s", volume_id, error)
 
     async def _end_lost(self, volume_id: str) -> None:
         """Close all exports of a lost attachment, or restart a failed local attachment.
@@ -365,7 +373,7 @@ class Host:
             return
         for call in [self._calls[name] for name in sorted(shared.users)]:
             if lost is not None:
-                log.warning("%s is served no longer: %s", call.name, lost.message)
+                log.warning("%s is no longer exported: %s", call.name, lost.message)
                 await self._end(call.name)
                 continue
             await self._server.remove(call.name)
@@ -436,7 +444,9 @@ class Host:
     def release(self, volume_ids: Sequence[str]) -> None:
         """End a hold, or raise Conflict (HoldOver) if it has already timed out."""
         if not self._end_hold(frozenset(volume_ids)):
-            raise Conflict("HoldOver", "the volumes were held for too long: others have written")
+            raise Conflict(
+                "HoldOver", "the volumes were held for too long, and writes have resumed"
+            )
 
     def _end_hold(self, key: frozenset[str]) -> bool:
         hold = self._holds.pop(key, None)
@@ -455,7 +465,7 @@ class Host:
         for call in self._calls.values():
             served = is_view(call) or self._server.export(call.name) is not None
             if call.volume_id in volume_ids and not served:
-                raise Unavailable("NotServedYet", f"{call.name} is not served again yet")
+                raise Unavailable("NotServedYet", f"export {call.name} has not been restored yet")
 
     def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
         self._check_back(volume_ids)
@@ -544,7 +554,8 @@ def read_served(path: Path) -> Served:
         aside = path.with_suffix(".damaged")
         path.replace(aside)
         log.error(
-            "%s cannot be read (%s) and is %s now: what it named is not served until it is attached again",
+            "%s cannot be read (%s) and was renamed to %s: its volumes are not exported until "
+            "they are attached again",
             path,
             error,
             aside.name,
@@ -564,7 +575,9 @@ def is_view(call: OpenCall) -> bool:
 
 def elsewhere(info: VolumeInfo) -> Conflict:
     """Return the error for a volume that has since been attached elsewhere."""
-    return Conflict("AttachedElsewhere", f"it was attached for {info.owner or 'nobody'} since")
+    return Conflict(
+        "AttachedElsewhere", f"the volume has since been attached by {info.owner or 'nobody'}"
+    )
 
 
 def has_ended(shared: _Shared) -> bool:
@@ -584,7 +597,7 @@ def disk_key_of(call: OpenCall) -> tuple[str, str, int]:
 def check_name(name: str) -> None:
     """Raise Refused unless the export name is safe as a socket file name."""
     if not 0 < len(name) <= NAME_MAX or not NAME_CHARACTERS.issuperset(name):
-        raise Refused("BadName", "an export's name has 1 to 64 letters, digits, - and _")
+        raise Refused("BadName", "an export name must consist of 1 to 64 letters, digits, - and _")
 
 
 class _ReadOnly:

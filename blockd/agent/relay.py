@@ -82,7 +82,7 @@ class Relay:
                     way.cancel()
                 await asyncio.gather(*both, return_exceptions=True)
         except (OSError, TimeoutError, asyncio.IncompleteReadError, Corrupt) as error:
-            log.info("%s is not reached at %s port %d: %s", self._name, *self._place, error)
+            log.info("cannot reach %s at %s port %d: %s", self._name, *self._place, error)
         finally:
             self._carrying.discard(task)
             for end in (writer, far_writer):
@@ -95,11 +95,11 @@ class Relay:
         """Perform the NBD client handshake up to TLS. The real client's options follow."""
         greeting = await reader.readexactly(len(Negotiation.greeting()))
         if not greeting.startswith(wire.MAGIC + wire.OPTION_MAGIC):
-            raise Corrupt("NoNbd", "no NBD server is there")
+            raise Corrupt("NoNbd", "the peer is not an NBD server")
         writer.write(flags + wire.OPTION.pack(wire.OPTION_MAGIC, wire.Option.STARTTLS, 0))
         reply = wire.OPTION_REPLY.unpack(await reader.readexactly(wire.OPTION_REPLY.size))
         if reply != (wire.OPTION_REPLY_MAGIC, wire.Option.STARTTLS, wire.Reply.ACK, 0):
-            raise Corrupt("NoTls", "the server has no TLS")
+            raise Corrupt("NoTls", "the server does not support TLS")
         await writer.start_tls(self._client.context)
 
 

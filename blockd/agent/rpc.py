@@ -60,7 +60,7 @@ class Calls:
         try:
             argument = None if kind is None else msgspec.msgpack.decode(call.head, type=kind)
         except msgspec.MsgspecError as error:
-            log.warning("a malformed call was refused: %s", error)
+            log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
             return
         try:
@@ -93,8 +93,8 @@ def of_system(error: OSError) -> RingstackError:
     """Log an OSError and convert it to an error that can be sent to the caller."""
     log.error("a call failed: %s", error)
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
-        return Full("NoRoom", "the node's own disk is full")
-    return Unavailable("System", f"the node cannot do it now: {error.strerror or error}")
+        return Full("NoRoom", "the node's local disk is full")
+    return Unavailable("System", f"the operation failed on the node: {error.strerror or error}")
 
 
 class DaemonExports:
@@ -176,7 +176,7 @@ class DaemonExports:
 
     def _absent(self) -> Unavailable:
         if self._node:
-            return Unavailable("NoNode", f"node {self._node} does not answer")
+            return Unavailable("NoNode", f"node {self._node} does not respond")
         return Unavailable("NoBlockDaemon", "the block daemon of this node cannot be reached")
 
     async def _call(self, operation: int, call: msgspec.Struct | None) -> bytes:
@@ -187,7 +187,7 @@ class DaemonExports:
                     raise self._absent()
                 frame = await self._link.ask(operation, 0, head)
         except TimeoutError:
-            raise Unavailable("NoBlockDaemon", "the block daemon does not answer") from None
+            raise Unavailable("NoBlockDaemon", "the block daemon does not respond") from None
         if frame.status == wire.OK:
             return frame.head
         if frame.status == wire.FAILED:

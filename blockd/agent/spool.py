@@ -149,7 +149,7 @@ class Spool:
         for number in self._numbers():
             at, data = 0, (self._directory / str(number)).read_bytes()
             if data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
-                text = f"a newer release has left writes in {self._directory}; start that one"
+                text = f"{self._directory} contains writes from a newer release; start that release"
                 raise Corrupt("NewerRelease", text)
             for record in decode_records(data):
                 at += RECORD.size + len(record.data)
@@ -196,7 +196,7 @@ class Spool:
                 self._append(record)
             except OSError as error:
                 if self.has_room:
-                    log.warning("%s takes no more writes: %s", self._directory, error)
+                    log.warning("%s no longer accepts writes: %s", self._directory, error)
                 self.has_room = False
                 return False
             self._ends[max(self._ends)] = end
@@ -413,7 +413,7 @@ class SpooledDisk:
             if durable:
                 self._spool.durable(before)
             elif not self._spool.store():
-                raise Unavailable("NoSpool", "it would not survive this process")
+                raise Unavailable("NoSpool", "the write could not be saved to the spool")
         except Unavailable:
             self._acknowledge_after_flush(on_done)
         else:

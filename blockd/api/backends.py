@@ -218,7 +218,7 @@ class Services:
     async def set_log(self, call: ApiRequest) -> None:
         """Reject the request with 501, because log levels cannot be changed at runtime."""
         call.allow()
-        raise Fault(501, "Log levels are not changed while running.")
+        raise Fault(501, "Log levels cannot be changed at runtime.")
 
 
 class Hosts:
@@ -399,13 +399,13 @@ PROPERTIES = (
     (
         "ringstack:policy",
         "Storage policy",
-        "The policy of the object store that data is kept under",
+        "The object store policy used to store the data",
         "string",
     ),
     (
         "ringstack:retention_s",
         "Time travel",
-        "How many seconds back a volume can be looked at",
+        "How many seconds of volume history are retained",
         "integer",
     ),
     ("encryption", "Encryption", "Encryption types are enforced by the backend", "boolean"),

@@ -270,7 +270,7 @@ class Backups:
             return None
         row = await row_of(db, call, snapshots.TABLE, body["snapshot_id"], "Snapshot")
         if row["volume_id"] != volume["id"]:
-            raise bad_request(f"Snapshot {row['id']} is not one of volume {volume['id']}.")
+            raise bad_request(f"Snapshot {row['id']} does not belong to volume {volume['id']}.")
         if row["status"] != "available":
             raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}.")
         return row
@@ -399,7 +399,8 @@ class Backups:
         volumes.check_status(volume, "available")
         if volume["size"] < row["size"]:
             raise bad_request(
-                f"Volume size {volume['size']} is too small to restore backup of size {row['size']}."
+                f"Volume size {volume['size']} is too small to restore backup of size "
+                f"{row['size']}."
             )
         return volume
 
@@ -433,7 +434,7 @@ class Backups:
         body = call.part("backup-record")
         record = decoded(body["backup_url"])
         if body["backup_service"] != SERVICE:
-            raise bad_request(f"Backup service {body['backup_service'][:80]} is not there.")
+            raise bad_request(f"Backup service {body['backup_service'][:80]} could not be found.")
         uuid(record.id, "id")
         async with self._database.write() as db:
             if await rows.by_id(db, TABLE, record.id) is not None:
@@ -466,7 +467,7 @@ def decoded(url: str) -> Record:
     )
     everything = "".join((*texts, *(one_of or "" for one_of in optional_texts)))
     if not sane or not all(0 <= figure < 2**62 for figure in limits) or "\0" in everything:
-        raise bad_request("The backup record makes no sense.")
+        raise bad_request("The backup record contains invalid values.")
     return record
 
 

@@ -61,7 +61,9 @@ class ExtraSpecs:
         if row["extra_specs"].get("multiattach") != new.get(
             "multiattach"
         ) and await volume_types.in_use(db, row["id"]):
-            raise bad_request("A type that volumes have cannot change whether it is multiattach.")
+            raise bad_request(
+                "The multiattach setting cannot be changed while the volume type is in use."
+            )
         changes = {"extra_specs": new, "updated_us": self._service.now_us()}
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 

@@ -278,7 +278,7 @@ class Groups:
         }
         joining, leaving = split_ids(body.get("add_volumes")), split_ids(body.get("remove_volumes"))
         if set(joining) & set(leaving):
-            raise bad_request("A volume is both added and removed.")
+            raise bad_request("A volume cannot be both added and removed.")
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "available":
@@ -303,7 +303,7 @@ class Groups:
             raise bad_request(f"Volume {name} belongs to another project.")
         volumes.check_status(volume, "available", "in-use")
         if volume["volume_type_id"] not in row["volume_types"]:
-            raise bad_request(f"Group {row['id']} does not take volumes of the type of {name}.")
+            raise bad_request(f"Group {row['id']} does not support the volume type of {name}.")
         await volumes.change(db, self._service, name, group_id=row["id"])
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
@@ -345,7 +345,7 @@ class Groups:
         async with self._database.read() as db:
             row = await self._row(db, call)
         call.allow(of=about(row))
-        raise Fault(501, "Volumes are replicated by the object store; groups are not.")
+        raise Fault(501, "Group replication is not supported: the object store replicates volumes.")
 
 
 async def groups_get(db: Connection, group_id: str) -> Row:

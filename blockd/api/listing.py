@@ -128,7 +128,7 @@ def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool
         column = listing.table.c[name]
         if loose:
             if call.microversion < LIKE_SINCE:
-                raise bad_request("Loose filters begin with version 3.34.")
+                raise bad_request("Inexact filters require microversion 3.34 or later.")
             clauses.append(sa.cast(column, sa.Text).contains(value, autoescape=True))
         else:
             clauses.append(_equal(column, value, field))

@@ -111,7 +111,7 @@ class Management:
         call.allow()
         host = call.query.get("host")
         if host is None:
-            raise bad_request("Invalid host: name one.")
+            raise bad_request("Invalid host: a host must be specified.")
         manage_existing.check_host(self._service, host)
         limit, start = (
             parse_query_integer(call, "limit", 10**6),

@@ -178,7 +178,7 @@ class Snapshots:
         if call.microversion >= (3, 66):
             if "force" in body and not force:
                 raise bad_request(
-                    "Invalid value for 'force': from version 3.66 on it may only be true."
+                    "Invalid value for 'force': from microversion 3.66 it can only be true."
                 )
             force = True
         async with self._database.write() as db:
@@ -241,7 +241,7 @@ class Snapshots:
             row = await self._row(db, call)
             if body["status"] not in REPORTED.get(row["status"], ()):
                 raise bad_request(
-                    f"A snapshot that is {row['status']} does not become {body['status'][:80]}."
+                    f"Snapshot status cannot change from {row['status']} to {body['status'][:80]}."
                 )
             changes: Row = {"status": body["status"]}
             if progress is not None:
@@ -262,7 +262,7 @@ class Snapshots:
             volume = await volumes.get(db, row["volume_id"])
             # The snapshot could never be found again.
             if volume["engine_id"] != row["engine_id"]:
-                raise bad_request("The volume has had another image since that snapshot.")
+                raise bad_request("The volume was reimaged after the snapshot was created.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
             changed(db, "snapshot", row["id"])
             happened(db, "snapshot", "delete", row)

@@ -83,7 +83,8 @@ def check_not_in_group_snapshot(pins: Sequence[Row]) -> None:
     for pin in pins:
         if pin["group_snapshot_id"] is not None:
             raise bad_request(
-                f"Snapshot {pin['id']} belongs to group snapshot {pin['group_snapshot_id']}: delete that first."
+                f"Snapshot {pin['id']} belongs to group snapshot {pin['group_snapshot_id']}: "
+                "delete that first."
             )
 
 
@@ -153,7 +154,9 @@ class Transfers:
         async with self._database.write() as db:
             volume = await allowed(db, call, volumes.TABLE, body["volume_id"], "Volume")
             if volume["encrypted"] and call.microversion < (3, 70):
-                raise bad_request("Encrypted volumes are transferred from version 3.70 on.")
+                raise bad_request(
+                    "Transferring encrypted volumes requires microversion 3.70 or later."
+                )
             if volume["group_id"] is not None:
                 raise bad_request("A volume in a group cannot be transferred.")
             if await volumes.attachments_of(db, volume["id"]):
@@ -213,7 +216,7 @@ class Transfers:
         pins = await volumes.snapshots_of(db, volume["id"])
         check_not_in_group_snapshot(pins)
         if row["no_snapshots"] and pins:
-            raise bad_request("The volume has snapshots, which are not part of the offer.")
+            raise bad_request("The volume has snapshots, which are not included in the transfer.")
         await references.check_free_to_leave(db, volume)
         type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
         size = volume["size"] + sum(pin["size"] for pin in pins)

@@ -136,8 +136,8 @@ class VolumeActions:
                 call.allow("volume:extend_attached_volume", of=about(row))
             if size <= row["size"]:
                 raise bad_request(
-                    f"New size for extend must be greater than current size. (current: {row['size']},"
-                    f" extended: {size})."
+                    "New size for extend must be greater than current size. (current: "
+                    f"{row['size']}, extended: {size})."
                 )
             type_names = await quotas.type_names(db)
             project_id = row["project_id"]
@@ -162,7 +162,7 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "extending")
-            raise bad_request(f"Volume {row['id']} is not waiting for anybody.")
+            raise bad_request(f"Volume {row['id']} has no extend operation awaiting completion.")
 
     async def retype(self, call: ApiRequest) -> None:
         """Change the type of a volume without moving its data.
@@ -175,24 +175,28 @@ class VolumeActions:
             volumes.check_status(row, "available", "in-use")
             kind = await volume_types.for_use(db, call, body["new_type"])
             if kind["id"] == row["volume_type_id"]:
-                raise bad_request(f"The volume has the type {kind['name']} already.")
+                raise bad_request(f"The volume already has type {kind['name']}.")
             unmet = volume_types.unmet(kind)
             if unmet is not None:
-                raise bad_request(f"No backend fits the volume type: {unmet}.")
+                raise bad_request(f"No backend matches the volume type: {unmet}.")
             if (kind["encryption"] is not None) != row["encrypted"]:
                 raise bad_request(
-                    "Retype between encrypted and unencrypted types is not possible: copy the volume."
+                    "Retype between encrypted and unencrypted types is not possible: copy the "
+                    "volume."
                 )
             old = await volume_types.find(db, row["volume_type_id"])
             if old is not None and volume_types.storage_settings(
                 old
             ) != volume_types.storage_settings(kind):
                 raise bad_request(
-                    "Retype between types that keep data in other ways is not possible: copy the volume."
+                    "Retype between types with different storage settings is not possible: "
+                    "copy the volume."
                 )
             shareable = volume_types.shareable(kind)
             if row["status"] == "in-use" and shareable != row["multiattach"]:
-                raise bad_request("An attached volume cannot change whether it is multiattach.")
+                raise bad_request(
+                    "The multiattach setting of an attached volume cannot be changed."
+                )
             project_id = row["project_id"]
             moved = {f"volumes_{kind['name']}": 1, f"gigabytes_{kind['name']}": row["size"]}
             await quotas.check(db, project_id, moved)
@@ -232,14 +236,15 @@ class VolumeActions:
         newest = snapshot_rows[-1] if snapshot_rows else None
         if newest is None or newest["id"] != snapshot_id:
             raise bad_request(
-                f"Specified snapshot {snapshot_id[:80]} is not the latest one of volume {row['id']}."
+                f"Specified snapshot {snapshot_id[:80]} is not the latest one of volume "
+                f"{row['id']}."
             )
         if newest["size"] != row["size"]:
             raise bad_request("The volume size must be equal to the snapshot size.")
         if row["status"] != "available" or newest["status"] != "available":
             raise Fault(409, "Volume and snapshot must be available to be reverted.")
         if newest["engine_id"] != row["engine_id"]:
-            raise bad_request("The volume has had another image since that snapshot.")
+            raise bad_request("The volume was reimaged after the snapshot was created.")
         return row, newest
 
     async def reimage(self, call: ApiRequest) -> None:
@@ -322,5 +327,7 @@ class VolumeActions:
         async with self._database.read() as db:
             await self._row(db, call)
         raise Fault(
-            501, "There is one backend: volumes are not migrated, the ring moves their data."
+            501,
+            "Volume migration is not supported: there is only one backend, and the ring "
+            "rebalances its data.",
         )

@@ -61,7 +61,7 @@ def decode(data: bytes, digest: str | None) -> Manifest:
         Corrupt: The digest does not match, or the manifest is unreadable or inconsistent.
     """
     if digest is not None and digest_of(data) != digest:
-        raise Corrupt("BadManifest", "the backup's manifest does not have its digest")
+        raise Corrupt("BadManifest", "the backup's manifest does not match its digest")
     try:
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -72,14 +72,14 @@ def decode(data: bytes, digest: str | None) -> Manifest:
         0 <= at < limit and 0 < chunk.length <= manifest.chunk_bytes
         for at, chunk in manifest.chunks.items()
     ):
-        raise Corrupt("BadManifest", "the backup's manifest contradicts itself")
+        raise Corrupt("BadManifest", "the backup's manifest is inconsistent")
     return manifest
 
 
 def check(data: bytes, chunk: Chunk) -> bytes:
     """Return `data`, or raise Corrupt if its length or digest differs from `chunk`."""
     if len(data) != chunk.length or digest_of(data) != chunk.digest:
-        raise Corrupt("BadChunk", f"the backup's object {chunk.name} does not have its digest")
+        raise Corrupt("BadChunk", f"the backup's object {chunk.name} does not match its digest")
     return data
 
 

@@ -52,7 +52,7 @@ class S3Chunks:
         """Store an object."""
         reply = await self._call("PUT", f"{container}/{name}", data)
         if reply.status == 404:
-            check(await self._call("PUT", ""), "bucket of backups")
+            check(await self._call("PUT", ""), "backup bucket")
             reply = await self._call("PUT", f"{container}/{name}", data)
         check(reply, f"object {name}")
 
@@ -70,7 +70,7 @@ class S3Chunks:
         reply = await self._call("GET", "", query=query)
         if reply.status == 404:
             return []
-        body = check(reply, "bucket of backups").body
+        body = check(reply, "backup bucket").body
         try:
             tree = etree.fromstring(body, etree.XMLParser(**PARSER_OPTIONS))
         except etree.XMLSyntaxError:

@@ -45,7 +45,7 @@ class SwiftChunks:
         """Store an object, creating its container if necessary."""
         reply = await self._call("PUT", self._path(container, name), data)
         if reply.status == 404:
-            check(await self._call("PUT", self._path(container)), "container of backups")
+            check(await self._call("PUT", self._path(container)), "backup container")
             reply = await self._call("PUT", self._path(container, name), data)
         check(reply, f"object {name}")
 

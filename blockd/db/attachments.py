@@ -104,8 +104,8 @@ async def reserve(
     status_allowed = volume["status"] in free or service.env.mutant_enabled("status-not-asked")
     if not shared and (not status_allowed or await volumes.attachments_of(db, volume["id"])):
         raise bad_request(
-            f"Volume {volume['id']} status must be available to reserve, but the current status is"
-            f" {volume['status']}."
+            f"Volume {volume['id']} status must be available to reserve, but the current "
+            f"status is {volume['status']}."
         )
     if mode == "rw" and volume["read_only"]:
         raise bad_request(f"Volume {volume['id']} is read-only.")
@@ -229,7 +229,7 @@ async def connected(
     """
     volume = await volumes.get(db, row["volume_id"])
     if volume["status"] not in CONNECTABLE or volume["engine_id"] != export["engine_id"]:
-        raise Unavailable("Changed", "the volume is being given other contents: try again")
+        raise Unavailable("Changed", "the volume's contents are being replaced: try again")
     others = await volumes.attachments_of(db, row["volume_id"])
     connection = export["connection"]
     node = connection["data"]["node"]
@@ -292,5 +292,5 @@ def select_attachment(attachment_rows: list[Row], attachment_id: str | None) -> 
                 return row
         raise Fault(404, f"Volume attachment {attachment_id[:80]} could not be found.")
     if len(attachment_rows) > 1:
-        raise bad_request("The volume has several attachments: name one.")
+        raise bad_request("The volume has several attachments: specify an attachment ID.")
     return attachment_rows[0] if attachment_rows else None

@@ -70,7 +70,7 @@ async def check_type(db: Connection, row: Row, reference: str) -> None:
     """Raise a 400 Fault unless the group accepts the given volume type."""
     kind = await volume_types.find(db, reference)
     if kind is None or kind["id"] not in row["volume_types"]:
-        raise bad_request(f"Group {row['id']} does not take volumes of type {reference[:80]}.")
+        raise bad_request(f"Group {row['id']} does not support volumes of type {reference[:80]}.")
 
 
 async def volumes_of(db: Connection, group_id: str) -> list[Row]:

@@ -93,7 +93,7 @@ async def check_idle(db: Connection, subject_id: str, kind: str) -> None:
     """Raise a 409 Fault if a worker is running this kind of job on the subject."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
     if await rows.count(db, TABLE, *same, TABLE.c.owner.is_not(None)):
-        raise conflict(f"{subject_id} is just being worked on: try again.")
+        raise conflict(f"A job is in progress on {subject_id}: try again.")
 
 
 async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure | None]) -> None:
@@ -116,4 +116,4 @@ async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure 
                 await on_failure(service, db, row, "it was removed")
         await rows.delete(db, TABLE, *waiting)
         if await rows.count(db, TABLE, *same):
-            raise Unavailable("Busy", "it is still being made")
+            raise Unavailable("Busy", "the resource is still being created")

@@ -122,7 +122,7 @@ async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
             ]
         busy = bool(read) or (not pin and await rows.count(db, snapshot_table, *taking) > 0)
     if busy:
-        raise Unavailable("BeingRead", "something is still being made of it")
+        raise Unavailable("BeingRead", "a job is still reading from this resource")
 
 
 async def remove(service: Service, engine_id: str, *, of: str = "") -> None:

@@ -125,7 +125,9 @@ async def delete(
         Fault: 400 if it belongs to a group snapshot or its status forbids deletion.
     """
     if row["group_snapshot_id"] is not None:
-        raise bad_request("The snapshot belongs to a group snapshot: delete that.")
+        raise bad_request(
+            "The snapshot belongs to a group snapshot: delete the group snapshot instead."
+        )
     await begin(db, service, row, event)
     await job_queue.add(
         db, service, context, "snapshot.delete", row["id"], deadline_s=job_queue.REMOVE_S

@@ -54,7 +54,7 @@ async def await_volumes(service: Service, work: Row) -> Finish:
     async with service.database.read() as db:
         statuses = {row["status"] for row in await groups.volumes_of(db, group_id)}
     if "creating" in statuses:
-        raise Unavailable("NotYet", "volumes of the group are still being made")
+        raise Unavailable("NotYet", "volumes of the group are still being created")
 
     async def finish(db: Connection) -> None:
         status = "error" if "error" in statuses else "available"

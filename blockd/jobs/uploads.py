@@ -46,7 +46,7 @@ async def upload(service: Service, work: Row) -> Finish:
             await service.images.fill(db, work["parameters"]["image_id"], location)
         status = await _status(service, work)
     if status in {"queued", "importing"}:
-        raise Unavailable("NotYet", "the image is being filled")
+        raise Unavailable("NotYet", "the image upload is in progress")
     if status != "active":
         raise Refused("NoImage", f"the image is {status}")
     await service.volumes.drop_snapshot(row["engine_id"], pin)
@@ -87,7 +87,7 @@ async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
     making = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
     for row in await rows.fetch_all(db, making):
         if row["parameters"].get("image_id") in image_ids:
-            raise conflict("A volume is still being made of the image.")
+            raise conflict("A volume is still being created from the image.")
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:

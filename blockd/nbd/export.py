@@ -125,4 +125,4 @@ class Export:
                     async with asyncio.timeout(wait_s):
                         await self._over.wait()
         if self._over.is_set():
-            raise Unavailable("Ended", f"{self.name} is served no longer")
+            raise Unavailable("Ended", f"{self.name} is no longer exported")

@@ -109,9 +109,9 @@ class Negotiation:
                 return b""
             self._flags = int.from_bytes(self._take(4), "big")
             if self._flags & ~wire.HANDSHAKE_FLAGS:
-                raise Broken("the client sets flags that are not known")
+                raise Broken("the client set unknown flags")
             if not self._flags & wire.CLIENT_FIXED_NEWSTYLE:
-                raise Broken("the client does not know the fixed newstyle handshake")
+                raise Broken("the client does not support the fixed newstyle handshake")
         while self.agreed is None and not self.closed and not self.start_tls:
             option = self._next()
             if option is None:
@@ -133,7 +133,7 @@ class Negotiation:
             return None
         magic, option, length = wire.OPTION.unpack_from(self._buffer)
         if magic != wire.OPTION_MAGIC:
-            raise Broken("an option does not begin as one")
+            raise Broken("an option has an invalid magic number")
         if length > wire.OPTION_BYTES_MAX:
             raise Broken("an option is too long")
         if len(self._buffer) < wire.OPTION.size + length:
@@ -221,7 +221,7 @@ class Negotiation:
         if self._secured:
             return wire.option_reply(Option.STARTTLS, Reply.ERR_INVALID, b"TLS is there already")
         if self._buffer:
-            raise Broken("the client sent something before TLS was set up")
+            raise Broken("the client sent data before TLS was set up")
         self.start_tls = True
         return wire.option_reply(Option.STARTTLS, Reply.ACK)
 

@@ -257,7 +257,7 @@ class Handshake(asyncio.Protocol):
         try:
             reply = self._negotiation.feed(data)
         except Corrupt as error:
-            log.info("closing a connection in its handshake: %s", error.message)
+            log.info("closing a connection during the handshake: %s", error.message)
             self.abort()
             return
         self._transport.write(reply)
@@ -301,7 +301,7 @@ class Handshake(asyncio.Protocol):
             return
         name = peer_name(secured.get_extra_info("ssl_object"))
         if not self._psk.identity and not tls.admits(name):
-            log.info("a client with the certificate of %s was refused", name)
+            log.info("rejected a client with the certificate of %s", name)
             self.abort()
             return
         self._transport = secured

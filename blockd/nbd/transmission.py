@@ -210,7 +210,7 @@ class Transmission(asyncio.BufferedProtocol):
             Corrupt: The payload exceeds the advertised limit, which closes the connection.
         """
         if request.length > wire.PAYLOAD_BYTES_MAX:
-            raise Corrupt("TooLong", f"a payload of {request.length} bytes")
+            raise Corrupt("TooLong", f"a payload of {request.length} bytes is too large")
         have = min(self._end - self._start, request.length)
         self._payload = unfilled(request.length)
         self._payload[:have] = self._buffer[self._start : self._start + have]
@@ -340,23 +340,23 @@ class Transmission(asyncio.BufferedProtocol):
         if command == Command.WRITE and self._extended:
             allowed |= PAYLOAD_LEN
             if not request.flags & PAYLOAD_LEN:
-                return Error.EINVAL, "a write has a payload"
+                return Error.EINVAL, "a write requires a payload"
         if request.flags & ~allowed:
-            return Error.EINVAL, "a flag does not belong to this command"
+            return Error.EINVAL, "a flag is not valid for this command"
         if command in WRITING and self._export.disk.read_only:
             return Error.EPERM, "the export is read-only"
         if command == Command.FLUSH:
-            return (Error.EINVAL, "a flush has no range") if request.length else None
+            return (Error.EINVAL, "a flush must not specify a range") if request.length else None
         return self._range_error(request, command)
 
     def _range_error(self, request: Request, command: int) -> tuple[Error, str] | None:
         if request.offset + request.length > self._export.disk.size:
             number = Error.ENOSPC if command in WRITING else Error.EINVAL
-            return number, "the range goes beyond the end"
+            return number, "the range extends beyond the end of the export"
         if request.length == 0:
             return Error.EINVAL, "the range is empty"
         if command == Command.READ and request.length > wire.PAYLOAD_BYTES_MAX:
-            return Error.EOVERFLOW, "more than 32 MiB are asked for at once"
+            return Error.EOVERFLOW, "the read request exceeds 32 MiB"
         if command == Command.BLOCK_STATUS and not self._contexts:
             return Error.EINVAL, "no metadata context was negotiated"
         return None

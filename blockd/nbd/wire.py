@@ -180,7 +180,7 @@ def decode_request(data: bytes | memoryview | bytearray, *, extended: bool) -> R
     layout = EXTENDED_REQUEST if extended else REQUEST
     magic, flags, command, cookie, offset, length = layout.unpack_from(data)
     if magic != (EXTENDED_REQUEST_MAGIC if extended else REQUEST_MAGIC):
-        raise Corrupt("BadMagic", "a request does not begin as one")
+        raise Corrupt("BadMagic", "a request has an invalid magic number")
     return Request(flags, command, cookie, offset, length)
 
 
@@ -281,11 +281,11 @@ class Fields:
     def end(self) -> None:
         """Raise Corrupt if any data remains."""
         if self._at != len(self._data):
-            raise Corrupt("TooLong", "an option has bytes after its end")
+            raise Corrupt("TooLong", "an option has trailing bytes")
 
     def _take(self, size: int) -> bytes:
         part = self._data[self._at : self._at + size]
         if len(part) != size:
-            raise Corrupt("TooShort", "an option ends before its end")
+            raise Corrupt("TooShort", "an option is truncated")
         self._at += size
         return part

@@ -20,7 +20,7 @@ class WrittenSince(Refused):
     """
 
     def __init__(self) -> None:
-        super().__init__("WrittenSince", "it has been written to since that was asked for")
+        super().__init__("WrittenSince", "the volume was written to after the copy was requested")
 
 
 async def owner_of(volumes: Volumes, volume_id: str) -> str:

@@ -214,10 +214,10 @@ async def past_of(
     window_s = volume_types.retention_s(kind) if kind else 0
     if time_us < now_us - window_s * 1_000_000:
         raise bad_request(
-            f"Volume {source['id']} can be looked at as it was up to {window_s} seconds ago."
+            f"The history of volume {source['id']} covers only the last {window_s} seconds."
         )
     if time_us < source["owned_us"]:
-        raise bad_request(f"Volume {source['id']} was another project's then.")
+        raise bad_request(f"Volume {source['id']} belonged to another project at that time.")
     return {"time_us": time_us}
 
 
@@ -262,7 +262,8 @@ def size_of(body: dict[str, Any], source: Source) -> int:
     size = number(requested_size, "size", 1, GIB_MAX)
     if size < source.size:
         raise bad_request(
-            f"Volume size '{size}'GB cannot be smaller than the {source.kind}'s size {source.size}GB."
+            f"Volume size '{size}'GB cannot be smaller than the {source.kind}'s size "
+            f"{source.size}GB."
         )
     return size
 
@@ -355,9 +356,9 @@ async def begin(
 async def why_not(db: Connection, kind: Row) -> str:
     """Return the reason that the backend rejects new volumes of a type, or ""."""
     if await disabled_services.is_off(db, disabled_services.VOLUME):
-        return "The one backend is disabled: an administrator enables it."
+        return "The only backend is disabled: an administrator must enable it."
     unmet = volume_types.unmet(kind)
-    return f"No backend fits the volume type: {unmet}." if unmet else ""
+    return f"No backend matches the volume type: {unmet}." if unmet else ""
 
 
 def new_row(
@@ -411,4 +412,4 @@ def check_sources(body: dict[str, Any]) -> None:
             "multiattach parameter has been removed. Request a multiattach volume type instead."
         )
     if body.get("consistencygroup_id"):
-        raise bad_request("Consistency groups are gone: use groups instead.")
+        raise bad_request("Consistency groups are no longer supported: use groups instead.")

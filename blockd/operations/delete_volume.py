@@ -70,7 +70,7 @@ async def delete_if_unreferenced(
     if row is None or row["status"] == "deleting":
         return
     if row["project_id"] != delete_context.identity.project_id:
-        log.info("volume %s stays: it is another project's", volume_id)
+        log.info("volume %s was not deleted: it belongs to another project", volume_id)
         return
     try:
         delete_context.allow(of=about(row))
@@ -132,7 +132,8 @@ async def check(
     snapshot_rows = await volumes.snapshots_of(db, row["id"])
     if snapshot_rows and not cascade and not service.env.mutant_enabled("snapshots-not-asked"):
         raise bad_request(
-            f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete these first."
+            f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete "
+            "these first."
         )
     for snapshot_row in snapshot_rows:
         foreign = snapshot_row["project_id"] != row["project_id"]
@@ -141,6 +142,7 @@ async def check(
         idle = force or snapshot_row["status"] in {"available", "error", "deleting"}
         if snapshot_row["group_snapshot_id"] or not idle:
             raise bad_request(
-                f"Snapshot {snapshot_row['id']} is {snapshot_row['status']} or belongs to a group snapshot."
+                f"Snapshot {snapshot_row['id']} is {snapshot_row['status']} or belongs to a "
+                "group snapshot."
             )
     return snapshot_rows

@@ -97,7 +97,7 @@ async def open_export(
         # A concurrent detach may have tried to close the export before it existed.
         for name in {near, node}:
             await _close_at(service, name, row["id"])
-        raise NotFound("Over", f"attachment {row['id']} is over")
+        raise NotFound("Over", f"attachment {row['id']} has ended")
     return info
 
 
@@ -123,7 +123,7 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     async with service.database.read() as db:
         volume = await rows.by_id(db, volume_table, row["volume_id"])
     if volume is not None:
-        log.warning("volume %s is taken from a node: %s", volume["id"], reason)
+        log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
         before = await service.volumes.describe(volume["engine_id"])
         fencing_disk = await service.volumes.attach(before.id, f"{NOBODY} after {before.writer}")
         await fencing_disk.close()

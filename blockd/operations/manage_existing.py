@@ -45,7 +45,7 @@ def reference_of(reference: dict[str, Any], kind: str) -> str:
 def check_host(service: Service, host: object) -> None:
     """Raise a 400 Fault unless `host` names this service's pool, host or node."""
     if host not in {service.pool, service.host, service.node}:
-        raise bad_request(f"Host {str(host)[:80]} is not there.")
+        raise bad_request(f"Host {str(host)[:80]} could not be found.")
 
 
 async def unmanage_volume(db: Connection, row: Row) -> None:

@@ -52,10 +52,10 @@ async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dic
         try:
             left[node] = await _leftovers_of(service, node)
             for name in sorted(left[node] & before.get(node, set())):
-                log.warning("attachment %s is over: node %s serves it no longer", name, node)
+                log.warning("attachment %s has ended: node %s no longer serves it", name, node)
                 await service.nodes.exports(node).close(name)
         except (RingstackError, sa.exc.SQLAlchemyError) as error:
-            log.info("what node %s serves is looked at later: %s", node, error)
+            log.info("could not check the exports that node %s serves, will retry: %s", node, error)
     return left
 
 

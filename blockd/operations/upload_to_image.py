@@ -54,11 +54,14 @@ async def begin(
         Fault: 400 for an invalid request, 403 if policy forbids it, 501 for an unsupported format.
     """
     if call.microversion < (3, 1) and {"visibility", "protected"} & set(body):
-        raise bad_request("Additional properties are not allowed (they begin with version 3.1)")
+        raise bad_request(
+            "Additional properties are not allowed (visibility and protected require "
+            "microversion 3.1)"
+        )
     formats = (body.get("disk_format") or "raw", body.get("container_format") or "bare")
     if formats != ("raw", "bare"):
         raise Fault(
-            501, "A volume makes a raw image in a bare container; others are not made here."
+            501, "A volume can only be uploaded with disk format raw and container format bare."
         )
     volumes.check_status(row, *(USABLE if as_bool(body.get("force", False)) else ("available",)))
     if body.get("visibility") == "public":

@@ -51,9 +51,9 @@ class LinkedApi:
     async def _call(self, method: str, path: str, body: Any = None, wait_s: float = 0) -> Reply:
         reply = await self._link.call(method, PREFIX + path, body, timeout_s=wait_s + MARGIN_S)
         if reply.status == 404:
-            raise NotFound("NotFound", f"{path} is not there")
+            raise NotFound("NotFound", f"{path} was not found")
         if reply.status >= 300:
-            raise Unavailable("Compute", f"the Compute API answers {reply.status} to {path}")
+            raise Unavailable("Compute", f"the Compute API returned {reply.status} for {path}")
         return reply
 
     async def wanted(self, last_version: str, wait_s: float) -> DesiredHostState:
@@ -85,7 +85,9 @@ class LinkedApi:
         try:
             return msgspec.json.decode(reply.body, type=Remembered).variables
         except msgspec.MsgspecError as error:
-            raise Unavailable("Compute", f"that cannot be read: {error}") from None
+            raise Unavailable(
+                "Compute", f"the firmware response cannot be decoded: {error}"
+            ) from None
 
     async def save_firmware(self, server_id: str, variables: bytes) -> None:
         """Store the UEFI variables of a server through the API.

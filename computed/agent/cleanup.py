@@ -43,7 +43,7 @@ async def stop_all(hypervisor: Hypervisor) -> None:
             return
         if now_s >= ask_s:
             if now_s >= end_s:
-                log.warning("%d guests have not powered themselves off in time", len(powers))
+                log.warning("%d guests did not shut down in time", len(powers))
             late = now_s >= end_s
             requests = (_end(hypervisor, machine, patient=not late) for machine in powers.items())
             await asyncio.gather(*requests)
@@ -88,7 +88,7 @@ async def clean_up(data: Path) -> None:
     try:
         await stop_all(hypervisor)
     except RingstackError as error:
-        log.warning("guests could not be stopped in order: %s", error.message)
+        log.warning("guests could not be stopped gracefully: %s", error.message)
     hypervisor.close()
     await libvirtd.stop()
 

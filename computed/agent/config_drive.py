@@ -45,13 +45,13 @@ def decoded(contents: Mapping[str, str]) -> dict[str, bytes]:
     for name, text in contents.items():
         parts = PurePosixPath(name).parts
         if not 0 < len(parts) <= PARTS_MAX or not all(map(NAME.fullmatch, parts)) or ".." in parts:
-            raise Refused("BadName", f"a config drive has no file {name!r}")
+            raise Refused("BadName", f"invalid config drive file name {name!r}")
         try:
             files[name] = base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
             raise Refused("BadContents", f"{name} is not base64") from None
     if sum(map(len, files.values())) > BYTES_MAX:
-        raise Refused("TooLong", f"a config drive has at most {BYTES_MAX >> 20} MiB")
+        raise Refused("TooLong", f"a config drive must not exceed {BYTES_MAX >> 20} MiB")
     return files
 
 

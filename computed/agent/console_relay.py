@@ -49,7 +49,7 @@ class ConsoleLines:
         """Return an open console and restart its idle timer, or raise NotFound."""
         line = self._lines.get(name)
         if line is None:
-            raise NotFound("NoLine", "the console is not open any more")
+            raise NotFound("NoLine", "the console is no longer open")
         line.closing.cancel()
         self._keep(name, line.reader, line.writer)
         return line
@@ -70,7 +70,7 @@ class ConsoleLines:
             data = b""
         if not data:
             self.close(name)
-            raise NotFound("NoLine", "the machine has closed its console")
+            raise NotFound("NoLine", "the guest closed its console")
         return data
 
     async def write(self, name: str, data: bytes) -> None:

@@ -73,7 +73,7 @@ def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, st
         if alias_part in f"{device.get('qdev', '')}/":
             top = str(device["inserted"]["node-name"])
             return top, top.removesuffix("format") + "storage"
-    raise Unavailable("NoDisk", "the machine has no such disk")
+    raise Unavailable("NoDisk", "the guest has no such disk")
 
 
 def connection(disk: Disk, name: str) -> dict[str, Any]:

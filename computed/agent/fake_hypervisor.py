@@ -117,7 +117,7 @@ class FakeHypervisor:
         self._note(verb)
         machine = self.machines.get(server_id)
         if machine is None:
-            raise NotFound("NoMachine", f"there is no machine of server {server_id}")
+            raise NotFound("NoMachine", f"there is no guest for server {server_id}")
         return machine
 
     def _note(self, verb: str) -> None:
@@ -183,7 +183,7 @@ class FakeHypervisor:
         """Reset the guest."""
         machine = self._machine("reset", server_id)
         if machine.power in OFF:
-            raise Unavailable("NotRunning", "the machine is off")
+            raise Unavailable("NotRunning", "the guest is powered off")
         machine.power = RUNNING
         machine.boots += 1
 
@@ -237,7 +237,7 @@ class FakeHypervisor:
     def _check_can_unplug(self, machine: Machine) -> None:
         """Raise Unavailable if the guest is paused, because it cannot release a device."""
         if machine.power == PAUSED:
-            raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
+            raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
         self._machine("resize_disk", server_id).disks[disk.attachment_id] = disk
@@ -266,7 +266,7 @@ class FakeHypervisor:
         """Open a console that sends a VNC greeting or a serial login prompt."""
         machine = self._machine("console", server_id)
         if machine.power != RUNNING:
-            raise NotFound("NoConsole", "there is no console now")
+            raise NotFound("NoConsole", "the console is not available")
         client_end, end = socket.socketpair()
         end.sendall(GREETING if kind == SCREEN else PROMPT)
         machine.consoles.append(end)
@@ -281,7 +281,7 @@ class FakeHypervisor:
         """Record a password if the guest is running and has a guest agent."""
         machine = self._machine("set_password", server_id)
         if not machine.domain.guest_agent or machine.power != RUNNING:
-            raise Unavailable("NoAgent", "the guest's agent does not answer")
+            raise Unavailable("NoAgent", "the guest agent does not respond")
         machine.passwords[user] = password
 
     async def freeze(self, server_id: str) -> int:

@@ -232,7 +232,10 @@ class LibvirtHypervisor:
 
         def work() -> None:
             if domain.firmware == UEFI and not Path(self._around.uefi.code).exists():
-                text = "this host has no UEFI for guests: `make setup` installs it (Debian's ovmf)"
+                text = (
+                    "this host has no UEFI firmware for guests: run `make setup` to install "
+                    "it (Debian's ovmf)"
+                )
                 raise Refused("NoFirmware", text)
             self._open().defineXML(xml)
 
@@ -380,7 +383,7 @@ class LibvirtHypervisor:
             await asyncio.sleep(UNPLUG_LOOK_S)
             if await self._run(gone):
                 return
-        raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
+        raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
     def _scopes(self, domain: Any) -> list[tuple[int, int]]:
         """Return (XML flags, modify flags) for the definition, then for the live guest."""
@@ -561,7 +564,7 @@ def connected(path: str) -> socket.socket:
         connection.connect(path)
     except OSError as error:
         connection.close()
-        raise NotFound("NoConsole", f"there is no console now: {error}") from None
+        raise NotFound("NoConsole", f"the console is not available: {error}") from None
     connection.setblocking(True)
     return connection
 

@@ -199,7 +199,7 @@ class Libvirtd:
             await asyncio.sleep(LOOK_S)
         output_lines = (self._directory / "libvirtd.out").read_text(errors="replace").splitlines()
         reason = output_lines[-1] if output_lines else f"see {self._directory}/libvirtd.log"
-        raise Unavailable("NoLibvirt", f"{program} does not start: {reason}")
+        raise Unavailable("NoLibvirt", f"{program} failed to start: {reason}")
 
     async def store(self, host_uuid: str) -> None:
         """Restart dead daemons and limit the size of libvirtd's logs, until cancelled."""
@@ -208,7 +208,7 @@ class Libvirtd:
             try:
                 await self.start(host_uuid)
             except (Unavailable, OSError) as error:
-                log.warning("guests cannot be looked after: %s", error)
+                log.warning("could not maintain the libvirt daemons: %s", error)
             for name in ("libvirtd.log", "libvirtd.out"):
                 # Both files are written in append mode, so truncation is safe.
                 path = self._directory / name

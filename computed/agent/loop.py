@@ -181,7 +181,9 @@ class Agent:
             try:
                 desired = await self._api.wanted(self._wanted.version, POLL_S)
             except RingstackError as error:
-                log.info("the Compute API cannot be heard: %s", error.message)
+                log.info(
+                    "could not fetch the desired state from the Compute API: %s", error.message
+                )
                 await asyncio.sleep(OFFLINE_S)
                 continue
             if desired.version != self._wanted.version or not self._known:
@@ -199,7 +201,7 @@ class Agent:
             try:
                 await self.act()
             except RingstackError as error:
-                log.warning("the hypervisor or the API fails: %s", error.message)
+                log.warning("a hypervisor or API call failed: %s", error.message)
                 await asyncio.sleep(OFFLINE_S)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._pause_s()):
@@ -353,7 +355,7 @@ class Agent:
         try:
             await self._api.report(report)
         except Unavailable as error:
-            log.info("the Compute API cannot be told: %s", error.message)
+            log.info("could not send the report to the Compute API: %s", error.message)
             return
         self._told, self._told_s = report, now_s
 

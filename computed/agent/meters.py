@@ -70,7 +70,7 @@ class LinkedMeterApi:
 
     async def _request(self, method: str, body: Any = None) -> Settings:
         reply = await self._link.call(method, self._path, body)
-        message = f"the Metric API answers {reply.status}"
+        message = f"the Metric API returned status {reply.status}"
         if reply.status in {400, 413}:
             raise Refused("BadBatch", f"{message}: {reply.body[:300].decode(errors='replace')}")
         if reply.status >= 300:
@@ -78,7 +78,9 @@ class LinkedMeterApi:
         try:
             return msgspec.json.decode(reply.body, type=Settings)
         except msgspec.MsgspecError as error:
-            raise Unavailable("Metric", f"its answer cannot be read: {error}") from None
+            raise Unavailable(
+                "Metric", f"the Metric API response cannot be decoded: {error}"
+            ) from None
 
 
 def open_meters(
@@ -109,7 +111,7 @@ async def measure_forever(opened: Callable[[], Meters]) -> None:
         try:
             await opened().run_for_ever()
         except Exception:
-            log.exception("guests are not measured for now")
+            log.exception("guest metering is suspended")
         await asyncio.sleep(RETRY_S_MAX)
 
 
@@ -164,7 +166,7 @@ class Meters:
             except RingstackError as error:
                 log.warning("guests cannot be measured: %s", error.message)
             except OSError as error:
-                log.warning("what was measured cannot be kept: %s", error)
+                log.warning("could not store measurements: %s", error)
 
     async def look(self) -> None:
         """Measure all guests once and queue the signed batch for delivery.
@@ -198,7 +200,7 @@ class Meters:
             try:
                 await self.send()
             except (RingstackError, OSError) as error:
-                log.info("what was measured waits: %s", error)
+                log.info("could not send measurements, will retry: %s", error)
                 await asyncio.sleep(pause_s)
                 pause_s = min(RETRY_S_MAX, pause_s * 2)
                 continue
@@ -222,7 +224,7 @@ class Meters:
             try:
                 self._apply_settings(await self._api.deliver(batch))
             except Refused as error:
-                log.error("batch %d is refused: %s", number, error.message)
+                log.error("batch %d was rejected: %s", number, error.message)
             self._outbox.take_out(number)
             first = self._outbox.first()
 

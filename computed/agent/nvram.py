@@ -99,7 +99,7 @@ class NvramStore:
                 try:
                     await self.store(server_id)
                 except (RingstackError, OSError) as error:
-                    log.info("what server %s remembers is not kept now: %s", server_id, error)
+                    log.info("could not save the UEFI variables of server %s: %s", server_id, error)
 
 
 def _unpacked(data: bytes) -> bytes:
@@ -108,7 +108,7 @@ def _unpacked(data: bytes) -> bytes:
     try:
         variables = unpacker.decompress(data, FILE_BYTES_MAX)
     except zlib.error as error:
-        raise Corrupt("Firmware", f"what its UEFI remembers cannot be read: {error}") from None
+        raise Corrupt("Firmware", f"the UEFI variables cannot be decompressed: {error}") from None
     if not unpacker.eof:
-        raise Corrupt("Firmware", "what its UEFI remembers is cut off, or too long")
+        raise Corrupt("Firmware", "the UEFI variable data is cut off or too large")
     return variables

@@ -56,7 +56,7 @@ class Outbox:
             try:
                 self.digest = digest(names[-1].read_bytes())
             except OSError as error:  # The next batch then starts a new chain for this node.
-                log.error("the last batch cannot be read any more: %s", error)
+                log.error("could not read the last batch: %s", error)
 
     def _path(self, number: int) -> Path:
         return self._directory / f"{number:012}"
@@ -72,7 +72,7 @@ class Outbox:
             self._sent = None
         while len(self._bytes) > BATCHES_MAX or sum(self._bytes.values()) > BYTES_MAX:
             oldest = next(iter(self._bytes))
-            log.error("nobody takes what is measured: batch %d is dropped", oldest)
+            log.error("the measurement queue is full: batch %d was dropped", oldest)
             self.take_out(oldest)
 
     def first(self) -> tuple[int, bytes] | None:

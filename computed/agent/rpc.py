@@ -82,7 +82,7 @@ class AgentRpc:
             case "POST", ("vnc" | "serial"):
                 line = await self._lines.open(await hypervisor.console(server_id, kind))
                 return _json(200, {"line": line})
-        raise NotFound("NoQuestion", "an agent is not asked that")
+        raise NotFound("NoQuestion", "the agent does not support this request")
 
     async def _quiesce(self, request: Request, verb: str, server_id: str) -> Response:
         lease_id = bytes(await request.body.read_all(LEASE_BYTES_MAX)).decode("latin-1")
@@ -126,7 +126,9 @@ def _password(raw: bytes) -> Password:
     try:
         return msgspec.json.decode(raw, type=Password)
     except msgspec.MsgspecError:
-        raise Refused("BadSecret", "that is no user and password") from None
+        raise Refused(
+            "BadSecret", "the request does not contain a valid user and password"
+        ) from None
 
 
 def _json(status: int, value: object) -> Response:

@@ -97,7 +97,7 @@ class HostCalls:
         try:
             report = msgspec.json.decode(call.raw, type=HostReport)
         except msgspec.MsgspecError as error:
-            raise bad_request(f"The report cannot be read: {error}") from None
+            raise bad_request(f"The report is malformed: {error}") from None
         if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
             raise bad_request("That is no host.")
         async with self._hearing[
@@ -121,7 +121,7 @@ class HostCalls:
         try:
             uefi_state = msgspec.json.decode(call.raw, type=Remembered)
         except msgspec.MsgspecError as error:
-            raise bad_request(f"That cannot be read: {error}") from None
+            raise bad_request(f"The request body is malformed: {error}") from None
         async with self._database.write() as db:
             server_id = await _server_id_on_caller_host(db, call)
             await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == server_id)
@@ -148,7 +148,7 @@ class HostCalls:
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
         document = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
         if document is None:
-            raise Fault(404, "There is nothing at that path.")
+            raise Fault(404, "No metadata exists at this path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
         return ApiResponse(document, headers=(("Content-Type", kind),))
 
@@ -175,7 +175,7 @@ class HostCalls:
         where = tables.nic.c.port_id == call.variables["port_id"]
         nic = await rows.fetch_one(db, tables.nic.select().where(where))
         if nic is None:
-            raise Fault(404, "There is no server at that port.")
+            raise Fault(404, "No server is attached to this port.")
         return await servers.get(db, nic["server_id"])
 
     async def password(self, call: ApiRequest) -> ApiResponse:
@@ -196,11 +196,11 @@ class HostCalls:
         """
         call.allow()
         if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
-            raise bad_request(f"A password has 1 to {PASSWORD_BYTES_MAX} bytes.")
+            raise bad_request(f"The password must be 1 to {PASSWORD_BYTES_MAX} bytes long.")
         async with self._database.write() as db:
             row = await self._behind(db, call)
             if row["password"]:
-                raise conflict("The password has been set before.")
+                raise conflict("The password is already set.")
             text = call.raw.decode("utf-8", "replace")
             await servers.change(db, self._service, row["id"], password=text)
         return ApiResponse(b"", headers=(("Content-Type", "text/plain"),))
@@ -211,7 +211,7 @@ def _host(call: ApiRequest) -> str:
     call.allow()
     host = call.variables["host"]
     if not call.identity.speaks_for(host):
-        raise forbidden("A host speaks for itself alone.")
+        raise forbidden("A host cannot act on behalf of another host.")
     return host
 
 
@@ -231,7 +231,7 @@ def _seconds(text: str | None) -> float:
     try:
         return min(WAIT_S_MAX, max(0.0, float(text or 0)))
     except ValueError:
-        raise bad_request("wait_s is a number of seconds.") from None
+        raise bad_request("wait_s must be a number of seconds.") from None
 
 
 def _json(payload: DesiredHostState | Remembered) -> ApiResponse:

@@ -176,7 +176,8 @@ class Aggregates:
                 its = other["metadata"].get(hosts.ZONE_KEY)
                 if name in other["hosts"] and zone and its and its != zone:
                     raise conflict(
-                        f"Cannot add host to aggregate {row['number']}. Reason: One or more hosts already in availability zone(s) ['{its}']."
+                        f"Cannot add host to aggregate {row['number']}. Reason: One or more "
+                        f"hosts already in availability zone(s) ['{its}']."
                     )
             return await self._write(db, call, row, {"hosts": [*row["hosts"], name]})
 

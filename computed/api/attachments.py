@@ -162,12 +162,14 @@ class VolumeAttachments:
         shelved = row["vm_state"] in {states.SHELVED, states.OFFLOADED}
         if shelved and call.microversion < (2, 20):
             raise conflict(
-                f"Cannot 'attach_volume' instance {row['id']} while it is in vm_state {row['vm_state']}"
+                f"Cannot 'attach_volume' instance {row['id']} while it is in vm_state "
+                f"{row['vm_state']}"
             )
         disk_rows = await servers.disks_of(db, row["id"])
         if any(disk["volume_id"] == fields["volumeId"] for disk in disk_rows):
             raise bad_request(
-                f"Invalid volume: volume {fields['volumeId']} is already attached to instance {row['id']}"
+                f"Invalid volume: volume {fields['volumeId']} is already attached to instance "
+                f"{row['id']}"
             )
         disk = await self._new_disk(db, call, row, disk_rows, fields)
         await rows.insert(db, servers.DISKS, disk)
@@ -193,7 +195,8 @@ class VolumeAttachments:
             )
         if volume.status != "available" and not (volume.multiattach and volume.status == "in-use"):
             raise bad_request(
-                f"Invalid input received: Invalid volume: Volume {volume_id} status must be available, but it is {volume.status}."
+                f"Invalid input received: Invalid volume: Volume {volume_id} status must be "
+                f"available, but it is {volume.status}."
             )
         used_devices = {disk["device"] for disk in disk_rows}
         if self._service.env.mutant_enabled("devices-not-asked"):
@@ -222,7 +225,7 @@ class VolumeAttachments:
             disk = await self._disk(db, call, row)
             if fields["volumeId"] != disk["volume_id"]:
                 call.allow(f"{API}os-volumes-attachments:swap")
-                raise Fault(501, "Swapping a volume is not built.")
+                raise Fault(501, "Swapping a volume is not supported.")
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
             goes = as_bool(fields.get("delete_on_termination", False))

@@ -58,7 +58,8 @@ def specs(value: Any, where: str) -> None:
     for key, item in value.items():
         if not SPEC_KEY.fullmatch(key):
             raise bad_request(
-                f"Key Names can only contain alphanumeric characters, periods, dashes, underscores, colons and spaces. '{key[:80]}'"
+                "Key Names can only contain alphanumeric characters, periods, dashes, "
+                f"underscores, colons and spaces. '{key[:80]}'"
             )
         if (
             isinstance(item, bool)
@@ -365,7 +366,8 @@ class Flavors:
             same = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
             if await rows.count(db, ACCESS, *same):
                 raise conflict(
-                    f"Flavor access already exists for flavor {row['id']} and project {project_id[:80]} combination."
+                    f"Flavor access already exists for flavor {row['id']} and project "
+                    f"{project_id[:80]} combination."
                 )
             await self._grant(db, row["id"], project_id)
             return await self._listed(db, row)

@@ -116,7 +116,8 @@ class InstanceActions:
         if action is None:
             raise Fault(
                 404,
-                f"Action for request_id {call.variables['request_id'][:80]} on instance {row['id']} not found",
+                f"Action for request_id {call.variables['request_id'][:80]} on instance "
+                f"{row['id']} not found",
             )
         body = self._render(call, action)
         if call.is_allowed(f"{API}os-instance-actions:events", of=policy_target(row)) and (
@@ -250,7 +251,8 @@ class Migrations:
         call.allow()
         raise Fault(
             404,
-            f"In-progress live migration {call.variables['migration_id'][:80]} is not found for server {row['id']}.",
+            f"In-progress live migration {call.variables['migration_id'][:80]} is not found "
+            f"for server {row['id']}.",
         )
 
 
@@ -354,7 +356,7 @@ class Facts:
         try:
             reported = await self._service.daemons.diagnostics(row["host"], row["id"])
         except RingstackError as error:
-            raise Fault(409, f"The host cannot tell now: {error.message}") from None
+            raise Fault(409, f"Could not get diagnostics from the host: {error.message}") from None
         if call.microversion >= (2, 48):
             return fill_diagnostics(reported)
         details = reported.get("memory_details") or {}

@@ -160,7 +160,9 @@ class Keypairs:
         if "user_id" in fields and version < (2, 10):
             raise bad_request("Additional properties are not allowed ('user_id' was unexpected)")
         if fields["name"] != fields["name"].strip():
-            raise bad_request("Invalid input for field 'name': it has blanks at its ends")
+            raise bad_request(
+                "Invalid input for field 'name': it has leading or trailing whitespace"
+            )
         (NEW_NAME if version >= (2, 92) else OLD_NAME)(fields["name"], "name")
         if version >= (2, 92) and "public_key" not in fields:
             raise bad_request("'public_key' is a required property")

@@ -337,7 +337,7 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
         if key not in SORTS:
             raise bad_request(f"Invalid input for query parameters sort_key. Value: {key[:80]}.")
         if key in ADMIN_SORTS and not is_admin(call):
-            raise Fault(403, f"Sort key {key} is for administrators.")
+            raise Fault(403, f"Only administrators may use sort key {key}.")
         direction = directions[min(at, len(directions) - 1)]
         if direction not in {"asc", "desc"}:
             raise bad_request(

@@ -115,7 +115,7 @@ class Moves:
             if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {host[:80]} could not be found.")
             if host == row["host"]:
-                raise bad_request("The server is on that host.")
+                raise bad_request("The server is already on the requested host.")
             await self._begin(db, call, row, flavor=row["flavor"], kind="migration", host=host)
         self._service.wake()
 
@@ -290,7 +290,7 @@ class Moves:
         """Reject the request, because shelving already offloads the server."""
         async with self._database.read() as db:
             await self._row(db, call, "shelveOffload")
-        raise conflict("The server is not on a host any more.")
+        raise conflict("The server is already offloaded.")
 
     async def unshelve(self, call: ApiRequest) -> None:
         """Schedule a shelved server onto a host again."""

@@ -135,11 +135,13 @@ class Quotas:
             for name, limit in new_limits.items():
                 if not force and 0 <= limit < used.get(name, 0):
                     raise bad_request(
-                        f"Quota limit {limit} for {name} must be greater than or equal to already used and reserved {used[name]}."
+                        f"Quota limit {limit} for {name} must be greater than or equal to "
+                        f"already used and reserved {used[name]}."
                     )
                 if user_id and 0 <= above[name] < (limit if limit >= 0 else AMOUNT_MAX):
                     raise bad_request(
-                        f"Quota limit {limit} for {name} must be less than or equal to {above[name]}."
+                        f"Quota limit {limit} for {name} must be less than or equal to "
+                        f"{above[name]}."
                     )
                 key = {"project_id": target, "user_id": user_id, "resource": name}
                 await self._put(db, quotas.TABLE, key, limit)

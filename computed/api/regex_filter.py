@@ -131,7 +131,7 @@ def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
 def _class(text: str, at: int) -> tuple[Fits, int]:
     end = text.find("]", at + 1)
     if end < 0:
-        raise bad_request("A class of the pattern does not end.")
+        raise bad_request("The pattern has an unterminated character class.")
     inside = text[at:end]
     negated = inside.startswith("^")
     chars, ranges = _members(inside.removeprefix("^"))

@@ -69,21 +69,21 @@ def name(value: Any, where: str) -> None:
     """Validate a name of 1 to 255 printable characters that is not blank."""
     text(1, 255)(value, where)
     if not PRINTABLE.fullmatch(value) or not value.strip():
-        raise invalid_field(where, value, "does not match what is allowed")
+        raise invalid_field(where, value, "contains characters that are not allowed")
 
 
 def edged_name(value: Any, where: str) -> None:
     """Validate a name that also has no leading or trailing whitespace."""
     name(value, where)
     if value != value.strip():
-        raise invalid_field(where, value, "has blanks at its ends")
+        raise invalid_field(where, value, "has leading or trailing whitespace")
 
 
 def described(value: Any, where: str) -> None:
     """Validate a description of up to 255 printable characters."""
     text(0, 255)(value, where)
     if not PRINTABLE.fullmatch(value):
-        raise invalid_field(where, value, "does not match what is allowed")
+        raise invalid_field(where, value, "contains characters that are not allowed")
 
 
 def metadata(value: Any, where: str) -> None:

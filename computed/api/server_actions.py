@@ -175,7 +175,9 @@ class ServerActions:
         """Lock the server so that only administrators can change it."""
         fields = call.body["lock"]
         if fields and call.microversion < (2, 73):
-            raise bad_request("Invalid input for field 'lock': reasons begin with version 2.73")
+            raise bad_request(
+                "Invalid input for field 'lock': a lock reason requires microversion 2.73"
+            )
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
             owner = (
@@ -222,7 +224,7 @@ class ServerActions:
         if not row["image_id"] and call.microversion < (2, 87):
             raise bad_request("Cannot rescue a volume-backed instance")
         if not reference:
-            raise bad_request("A volume-backed server is rescued with an image that is named.")
+            raise bad_request("To rescue a volume-backed server, specify a rescue image.")
         image = await create_request.disk_image_of(db, self._service, call, reference)
         room_gb = max(
             [
@@ -473,7 +475,7 @@ class ServerActions:
 
     async def _floating(self, call: ApiRequest, address: str) -> tuple[Row, Row | None]:
         if call.microversion > FLOATING_UNTIL:
-            raise Fault(404, "The action is not there in this version of the API.")
+            raise Fault(404, "The action is not available in this API microversion.")
         async with self._database.read() as db:
             row = await self._row(db, call, locked=True)
         path = f"/network/v2.0/floatingips?floating_ip_address={quote(address)}"
@@ -542,7 +544,7 @@ class ServerActions:
         async with self._database.read() as db:
             await self._row(db, call)
         if call.microversion >= (2, 93):
-            raise Fault(410, "The action is gone.")
+            raise Fault(410, "The action was removed in this API microversion.")
 
     async def add_group(self, call: ApiRequest) -> None:
         """Add a security group to the server's ports."""
@@ -635,7 +637,7 @@ class ServerActions:
         """Create a remote console through the legacy actions (up to 2.5)."""
         key = next(iter(call.body))
         if call.microversion >= (2, 6):
-            raise Fault(404, "The action is not there in this version of the API.")
+            raise Fault(404, "The action is not available in this API microversion.")
         kind = str(call.body[key].get("type") or "")
         protocol = CONSOLE_TYPES[key]
         url = await consoles.open_console(self._service, call, protocol, kind)

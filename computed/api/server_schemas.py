@@ -217,7 +217,7 @@ def fit(
         if key not in versions or versions[key][0] <= version < versions[key][1]
     }
     if version >= (2, 63) and fields.get("trusted_image_certificates"):
-        raise not_built("Validation of images by certificates")
+        raise not_built("Certificate-based image validation")
     if version >= (2, 94) and "hostname" in active_validators:
         active_validators["hostname"] = FULL_HOSTNAME
     if version < (2, 37) and isinstance(fields.get("networks"), str):

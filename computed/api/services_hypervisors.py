@@ -192,7 +192,8 @@ class Services:
             if fields["binary"] != BINARY:
                 raise Fault(
                     404,
-                    f"Host '{fields['host']}' with service '{fields['binary']}' could not be found.",
+                    f"Host '{fields['host']}' with service '{fields['binary']}' could not be "
+                    "found.",
                 )
             row = await self._changed(db, await get_host_or_404(db, fields["host"]), columns)
         body = {"host": row["name"], "binary": BINARY}
@@ -510,7 +511,7 @@ class OldHosts:
         async with self._database.write() as db:
             row = await get_host_or_404(db, call.variables["host_name"])
             if "maintenance_mode" in fields:
-                raise not_built("Maintenance mode of hosts")
+                raise not_built("Host maintenance mode")
             disabled = status == "disable"
             await rows.update(db, hosts.TABLE, row["id"], {"disabled": disabled})
         return {"host": row["name"], "status": "disabled" if disabled else "enabled"}
@@ -520,7 +521,7 @@ class OldHosts:
         call.allow()
         async with self._database.read() as db:
             await get_host_or_404(db, call.variables["host_name"])
-        raise not_built("Power of hosts")
+        raise not_built("Host power control")
 
 
 class Zones:

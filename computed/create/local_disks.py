@@ -24,8 +24,8 @@ def filesystem(guest_format: str, size_mb: int = 0) -> Row:
     """
     if guest_format and guest_format not in FORMATS:
         raise bad_request(
-            f"Block Device Mapping is Invalid: guest_format {guest_format[:80]} is not supported."
-            f" Use one of {', '.join(FORMATS)}."
+            f"Block Device Mapping is Invalid: guest_format {guest_format[:80]} is not "
+            f"supported. Use one of {', '.join(FORMATS)}."
         )
     return {"type": guest_format, "label": "", "size_mb": size_mb}
 

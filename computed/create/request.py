@@ -87,14 +87,15 @@ async def image_of(db: Connection, service: Service, call: ApiRequest, reference
 def check_hardware(properties: Mapping[str, Any], label: str) -> None:
     """Raise Fault 400 if the image properties require unsupported hardware."""
     if unknown := image_properties.unknown_hardware(properties):
-        raise bad_request(f"{label} asks for hardware that is not built: {unknown[:80]}.")
+        raise bad_request(f"{label} requires unsupported hardware: {unknown[:80]}.")
 
 
 def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
     """Raise Fault 400 if the disks exceed the machine type's IDE slots."""
     if image_properties.too_many_ide(properties, [row["bus"] for row in disks]):
         raise bad_request(
-            "Block Device Mapping is Invalid: a machine has at most four IDE disks, and none with hw_machine_type=q35."
+            "Block Device Mapping is Invalid: a server can have at most four IDE disks, and "
+            "none with hw_machine_type=q35."
         )
 
 
@@ -163,7 +164,7 @@ async def disk_image_of(
     """
     image = await image_of(db, service, call, reference)
     if not image.size and mappings_in(image):
-        raise bad_request(f"Image {image.id} names snapshots of volumes, and has no disk.")
+        raise bad_request(f"Image {image.id} only references volume snapshots and has no disk.")
     check_hardware(image.properties, f"Image {image.id}")
     return image
 
@@ -181,13 +182,14 @@ def check_size(image: Image, flavor: Row, *, local: bool) -> None:
     size = max(image.virtual_size, image.size)
     if size > disk_gb * GIB:
         raise bad_request(
-            f"Flavor's disk is too small for requested image. Flavor disk is {disk_gb * GIB} bytes,"
-            f" image is {size} bytes."
+            f"Flavor's disk is too small for requested image. Flavor disk is {disk_gb * GIB} "
+            f"bytes, image is {size} bytes."
         )
     if image.min_disk > disk_gb:
         raise bad_request(
-            f"Flavor's disk is smaller than the minimum size specified in image metadata. Flavor disk is"
-            f" {disk_gb * GIB} bytes, minimum size is {image.min_disk * GIB} bytes."
+            "Flavor's disk is smaller than the minimum size specified in image metadata. "
+            f"Flavor disk is {disk_gb * GIB} bytes, minimum size is {image.min_disk * GIB} "
+            "bytes."
         )
 
 
@@ -232,7 +234,8 @@ def root_of(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Ro
     least_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
     if image.min_disk > max(flavor["disk_gb"], least_gb, room_gb):
         raise bad_request(
-            f"Flavor's disk is smaller than the minimum size specified in image metadata, {image.min_disk} GiB."
+            "Flavor's disk is smaller than the minimum size specified in image metadata, "
+            f"{image.min_disk} GiB."
         )
     size_gb = flavor["disk_gb"] or max(least_gb, image.min_disk)
     return disk_row(
@@ -318,7 +321,9 @@ def mappings_in(image: Image | None) -> list[Row]:
             msgspec.json.decode(encoded, type=list[Defined], strict=False) if encoded else []
         )
     except msgspec.MsgspecError as error:
-        raise bad_request(f"Block Device Mapping is Invalid: that of the image: {error}") from None
+        raise bad_request(
+            f"Block Device Mapping is Invalid: in the image's mapping: {error}"
+        ) from None
     mappings = [
         {
             **msgspec.structs.asdict(definition),
@@ -332,7 +337,7 @@ def mappings_in(image: Image | None) -> list[Row]:
         try:
             MAPPING_2({name: value for name, value in mapping.items() if value is not None}, "it")
         except Fault as fault:
-            text = f"Block Device Mapping is Invalid: that of the image: {fault.message}"
+            text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
             raise bad_request(text) from None
     return mappings
 
@@ -423,8 +428,10 @@ async def disks_of(
         boots = sorted([0, *boots])
     if not boots:
         raise bad_request(
-            "Block Device Mapping is Invalid: Boot sequence for the instance and image/block device mapping"
-            " combination is not valid."
+            (
+                "Block Device Mapping is Invalid: Boot sequence for the instance and "
+                "image/block device mapping combination is not valid."
+            )
             if disks
             else "Invalid imageRef provided."
         )
@@ -463,7 +470,8 @@ def free_device(used_names: set[str], bus: str = "virtio") -> str:
         return next(name for letter in LETTERS if (name := prefix + letter) not in used_names)
     raise Fault(
         403,
-        "The maximum allowed number of disk devices to attach to a single instance has been exceeded.",
+        "The maximum allowed number of disk devices to attach to a single instance has been "
+        "exceeded.",
     )
 
 
@@ -492,7 +500,8 @@ async def _mapped(
     )
     if (source, target) not in SOURCES:
         raise bad_request(
-            "Block Device Mapping is Invalid: the combination of source and destination is not."
+            "Block Device Mapping is Invalid: this combination of source and destination is "
+            "not supported."
         )
     uuid = mapping.get("uuid") or ""
     if source != "blank" and not UUID.fullmatch(str(uuid)):
@@ -516,7 +525,8 @@ async def _mapped(
         return _local(service, source, str(uuid), columns, image=image, flavor=flavor)
     if source in {"image", "blank"} and not size:
         raise bad_request(
-            "Block Device Mapping is Invalid: Images with destination_type 'volume' need to have a non-zero size specified"
+            "Block Device Mapping is Invalid: Images with destination_type 'volume' need to "
+            "have a non-zero size specified"
         )
     if source == "volume":
         return await _volume(db, service, call, str(uuid), columns, imaged=image is not None)
@@ -540,8 +550,8 @@ def _kind_and_bus(mapping: Row, properties: Mapping[str, Any], *, local: bool) -
         return {"kind": kind, "bus": bus if supported else image_properties.cdrom_bus(properties)}
     if kind != "disk":
         raise bad_request(
-            f"Block Device Mapping is Invalid: device_type {kind[:80]} is not supported."
-            " Use disk, or cdrom for a volume."
+            f"Block Device Mapping is Invalid: device_type {kind[:80]} is not supported. Use "
+            "disk, or cdrom for a volume."
         )
     return {
         "bus": bus
@@ -595,7 +605,8 @@ async def _volume(
     shared = volume.multiattach and volume.status == "in-use" and call.microversion >= (2, 60)
     if volume.status != "available" and not shared:
         raise bad_request(
-            f"Block Device Mapping is Invalid: volume {volume_id} is {volume.status}, it must be available."
+            f"Block Device Mapping is Invalid: volume {volume_id} is {volume.status}, it must "
+            "be available."
         )
     if columns["boot_index"] == 0 and not (volume.bootable or imaged):
         raise bad_request(f"Block Device {volume_id} is not bootable.")
@@ -705,7 +716,7 @@ async def _requested_nics(
         )
     ports = [row["port_id"] for row in nic_rows if row["port_id"]]
     if len(set(ports)) != len(ports):
-        raise bad_request("A port is named twice.")
+        raise bad_request("A port is specified more than once.")
     return nic_rows
 
 

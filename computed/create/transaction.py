@@ -83,7 +83,7 @@ async def zone_of(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, s
     if requested_host:
         call.allow("os_compute_api:servers:create:requested_destination", of=target)
         if host:
-            raise bad_request("A host is named twice.")
+            raise bad_request("The host is specified more than once.")
         host = str(requested_host)
         if await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} could not be found.")

@@ -114,8 +114,8 @@ async def check(db: Connection, project_id: str, user_id: str, requested: dict[s
             most = ", ".join(str(limits[name]) for name in over)
             raise Fault(
                 403,
-                f"Quota exceeded for {', '.join(over)}: Requested {requested_text}, but already used {used_text}"
-                f" of {most} {', '.join(over)}",
+                f"Quota exceeded for {', '.join(over)}: Requested {requested_text}, but "
+                f"already used {used_text} of {most} {', '.join(over)}",
             )
 
 

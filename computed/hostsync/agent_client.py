@@ -144,7 +144,7 @@ class HostDaemons:
         """Set a user's password through the guest agent."""
         body = {"user": user, "password": password}
         path = f"/password/{quote(server_id, safe='')}"
-        check(await self._request(host, "POST", path, body), "the guest's agent")
+        check(await self._request(host, "POST", path, body), "the guest agent")
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         """Freeze the guest's file systems under a lease."""

@@ -175,7 +175,7 @@ async def of_host(db: Connection, service: Service, host: str) -> DesiredHostSta
         try:
             desired.append(desired_server(facts))
         except Exception:
-            log.exception("host %s is not told of server %s", host, row["id"])
+            log.exception("the desired state for host %s omits server %s", host, row["id"])
             sent.pop(row["id"], None)  # Otherwise the server would be removed.
     told_of = sent_state.with_removals(desired, sent)
     version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]

@@ -85,9 +85,7 @@ async def _account(
         present_ids - server_ids - (await sent_state.of_host(db, host["name"])).keys()
     )
     if unknown_guests != host["strangers"]:
-        log.warning(
-            "guests on %s that no server here accounts for: %s", host["name"], unknown_guests
-        )
+        log.warning("host %s has guests with no matching server: %s", host["name"], unknown_guests)
         await rows.update(db, hosts.TABLE, host["id"], {"strangers": unknown_guests})
 
 

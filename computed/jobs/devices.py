@@ -122,7 +122,8 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
         # A volume that failed to extend is unchanged and still usable.
         if volume.status.startswith("error") and volume.status != "error_extending":
             raise Refused(
-                "NoVolume", f"volume {volume.id} could not be made: it is {volume.status}"
+                "NoVolume",
+                f"volume {volume.id} could not be created: its status is {volume.status}",
             )
         if volume.status not in {"creating", "downloading", "extending"}:
             return volume

@@ -33,7 +33,7 @@ async def image_of(job: ServerJob, image_id: str) -> None:
     service = job.service
     root = next((disk for disk in await job.disks() if disk["boot_index"] == 0), None)
     if root is None or root["volume_id"] is None:
-        raise Refused("NoDisk", "the server has no disk to make an image of")
+        raise Refused("NoDisk", "the server has no disk to create an image from")
     owner = devices.owner_of(service, await job.server(), root)
 
     async def take() -> None:
@@ -63,7 +63,7 @@ async def ready(job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[st
             async with job.service.database.read() as db:
                 snapshot = await job.service.volumes.snapshot(db, owner, snapshot_id)
             if snapshot.status.startswith("error"):
-                raise Refused("NoSnapshot", f"snapshot {snapshot_id} could not be made")
+                raise Refused("NoSnapshot", f"snapshot {snapshot_id} could not be created")
             if snapshot.status == "available":
                 break
             await job.server()
@@ -77,11 +77,11 @@ async def _active(job: ServerJob, image_id: str) -> None:
             try:
                 image = await job.service.images.image(db, job.service.context(), image_id)
             except NotFound:
-                raise Refused("Gone", "the image was deleted while it was made") from None
+                raise Refused("Gone", "the image was deleted while it was being created") from None
         if image.status == "active":
             return
         if image.status == "killed":
-            raise Refused("NoImage", "the image could not be made")
+            raise Refused("NoImage", "the image could not be created")
         await job.server()
         await job.patience(attempt)
 
@@ -179,7 +179,7 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
         try:
             await service.images.fill_empty(db, job.asked["image_id"])
         except NotFound:  # The image was deleted meanwhile; the user keeps its snapshots.
-            await ended(job, db, (row or {})["vm_state"], error="the image is gone")
+            await ended(job, db, (row or {})["vm_state"], error="the image no longer exists")
         else:
             await ended(job, db, (row or {})["vm_state"])
 

@@ -46,7 +46,7 @@ async def cancel_pending_power_change(db: Connection, service: Service, server_i
     for work in await rows.filter_by(db, servers.JOBS.table, **same):
         action_id = work["parameters"]["action_id"]
         await servers.record_action_finish(
-            db, service, action_id, host=None, error="something else was asked"
+            db, service, action_id, host=None, error="superseded by another request"
         )
     await servers.JOBS.end_for(db, server_id, "server.power")
 

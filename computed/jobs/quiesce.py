@@ -33,8 +33,8 @@ def check_possible(server: Row) -> None:
         and not image_properties.has_agent(server)
     ):
         raise bad_request(
-            f"Cannot quiesce instance {server['id']}: its image sets os_require_quiesce, but the"
-            " QEMU guest agent is not enabled (hw_qemu_guest_agent). Stop the server first."
+            f"Cannot quiesce instance {server['id']}: its image sets os_require_quiesce, but "
+            "the QEMU guest agent is not enabled (hw_qemu_guest_agent). Stop the server first."
         )
 
 

@@ -71,7 +71,7 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
     if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.asked[
         "contents_id"
     ]:
-        raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
+        raise Refused("NotImaged", f"volume {disk['volume_id']} could not be reimaged")
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:

@@ -60,7 +60,7 @@ class ServerJob:
     async def _living(self, db: Connection) -> Row:
         row = await rows.by_id(db, servers.TABLE, self.server_id)
         if row is None or row["deleted_us"]:
-            raise Refused("Gone", "the server is gone")
+            raise Refused("Gone", "the server no longer exists")
         if row["task_state"] == "deleting" and self.work["kind"] != "server.delete":
             raise Refused("Going", "the server is being deleted")
         return row

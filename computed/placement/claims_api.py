@@ -138,7 +138,9 @@ class Allocations:
                 if stock is None or more > stock.free or amount > stock.max_unit:
                     raise Fault(
                         409,
-                        f"Unable to allocate inventory: Unable to create allocation for '{resource}' on resource provider '{provider_id}'. The requested amount would exceed the capacity.",
+                        "Unable to allocate inventory: Unable to create allocation for "
+                        f"'{resource}' on resource provider '{provider_id}'. The requested "
+                        "amount would exceed the capacity.",
                     )
         owner = {
             "project_id": fields.get("project_id", ""),

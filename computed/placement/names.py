@@ -85,7 +85,7 @@ class Names:
         """
         if not CUSTOM.fullmatch(name):
             raise bad_request(
-                f"The name {name[:80]} must begin with CUSTOM_ and hold A-Z, 0-9 and _."
+                f"The name {name[:80]} must begin with CUSTOM_ and contain only A-Z, 0-9 and _."
             )
         async with self._database.write() as db:
             if await rows.count(db, table, table.c.name == name):

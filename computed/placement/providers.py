@@ -226,7 +226,7 @@ class Providers:
             if parent_id:
                 parent = await rows.by_id(db, table, parent_id)
                 if parent is None or parent_id == name:
-                    raise bad_request("parent provider is not there")
+                    raise bad_request("parent provider does not exist")
                 root_id = parent["root_id"]
             if await rows.count(db, table, (table.c.name == fields["name"]) | (table.c.id == name)):
                 raise CodedFault(
@@ -264,7 +264,7 @@ class Providers:
             row = await self._row(db, call)
             parent_id = fields.get("parent_provider_uuid", row["parent_id"])
             if parent_id != row["parent_id"]:
-                raise Fault(501, "Moving a provider to another parent is not built.")
+                raise Fault(501, "Moving a provider to another parent is not supported.")
             same = (table.c.name == fields["name"], table.c.id != row["id"])
             if await rows.count(db, table, *same):
                 raise CodedFault(
@@ -284,13 +284,15 @@ class Providers:
             if await rows.count(db, used, used.c.provider_id == row["id"]):
                 raise CodedFault(
                     409,
-                    f"Unable to delete resource provider {row['id']}: Resource provider has allocations.",
+                    f"Unable to delete resource provider {row['id']}: Resource provider has "
+                    "allocations.",
                     "placement.resource_provider.inuse",
                 )
             if await rows.count(db, table, table.c.parent_id == row["id"]):
                 raise CodedFault(
                     409,
-                    f"Unable to delete parent resource provider {row['id']}: It has child resource providers.",
+                    f"Unable to delete parent resource provider {row['id']}: It has child "
+                    "resource providers.",
                     "placement.resource_provider.cannot_delete_parent",
                 )
             await rows.delete(db, table, table.c.id == row["id"])

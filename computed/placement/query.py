@@ -43,7 +43,8 @@ def resources_of(raw: str) -> dict[str, int]:
             or not name
         ):
             raise bad_request(
-                f"Badly formed resources parameter. Expected resources query string parameter in form: ?resources=VCPU:2,MEMORY_MB:1024. Got: {raw[:80]}."
+                "Badly formed resources parameter. Expected resources query string parameter "
+                f"in form: ?resources=VCPU:2,MEMORY_MB:1024. Got: {raw[:80]}."
             )
         amounts[name] = int(amount)
     return amounts

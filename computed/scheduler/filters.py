@@ -87,12 +87,14 @@ Filter = Callable[[HostView, RequestSpec], str]
 
 def is_requested_host(host: HostView, spec: RequestSpec) -> str:
     """Reject every host except the requested one, if a host was requested."""
-    return f"it is not {spec.host}" if spec.host and host.name != spec.host else ""
+    return (
+        f"it is not the requested host {spec.host}" if spec.host and host.name != spec.host else ""
+    )
 
 
 def is_not_excluded(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that the server must leave."""
-    return "the server is to leave it" if host.name in spec.excluded else ""
+    return "the server is being moved off this host" if host.name in spec.excluded else ""
 
 
 def is_up(host: HostView, spec: RequestSpec) -> str:
@@ -120,7 +122,7 @@ def has_capacity(host: HostView, spec: RequestSpec) -> str:
         requested = spec.resources.get(name, 0)
         stock = host.stocks.get(name, NOTHING)
         if requested > stock.max_unit:
-            short.append(f"{requested} {unit} are more than one server may have there")
+            short.append(f"{requested} {unit} exceed the host's per-server maximum")
         elif requested > stock.free:
             short.append(f"{unit} short by {requested - stock.free}")
     return ", ".join(short)
@@ -164,7 +166,7 @@ def matches_image_hypervisor(host: HostView, spec: RequestSpec) -> str:
     """Reject a host whose hypervisor type differs from the one the image requires."""
     required_type = required_hypervisor(spec)
     if required_type and required_type.lower() != host.hypervisor_type.lower():
-        return f"the image wants {required_type}, the host runs {host.hypervisor_type}"
+        return f"the image requires {required_type}, but the host runs {host.hypervisor_type}"
     return ""
 
 
@@ -172,9 +174,9 @@ def satisfies_group_policy(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that violates the server group's affinity or anti-affinity."""
     here = spec.group_hosts.get(host.name, 0)
     if spec.policy == "affinity" and spec.group_hosts and not here:
-        return f"its group is on {', '.join(sorted(spec.group_hosts))}"
+        return f"the server's affinity group is on {', '.join(sorted(spec.group_hosts))}"
     if spec.policy == "anti-affinity" and here >= spec.group_most:
-        return f"{here} of its group are there already"
+        return f"it already runs {here} of the servers in the anti-affinity group"
     return ""
 
 
@@ -183,7 +185,7 @@ def satisfies_hints(host: HostView, spec: RequestSpec) -> str:
     if spec.same_host and host.name not in spec.same_host:
         return f"not the same host as {', '.join(sorted(spec.same_host))}"
     if host.name in spec.different_host:
-        return "a server that it is not to meet is there"
+        return "it runs a server named in the different_host hint"
     return ""
 
 

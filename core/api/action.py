@@ -40,11 +40,11 @@ class Actions:
         names = [name for name in call.body if name in self.actions]
         if len(call.body) != 1 or not names:
             raise bad_request(
-                "There is no such action: the body names one action and nothing else."
+                "There is no such action: the body must contain exactly one supported action."
             )
         action = self.actions[names[0]]
         if call.microversion < action.since:
-            raise Fault(404, "The action is not there in this version of the API.")
+            raise Fault(404, "The action is not available in this API microversion.")
         call.route = self.route._replace(rule=action.rule, success=action.success)
         call.rule = action.rule
         if action.body is not None:

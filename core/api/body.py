@@ -23,7 +23,7 @@ def decoded(raw: bytes) -> Any:
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
         raise ValueError("it is no JSON") from None
     if raw.count(b"[") + raw.count(b"{") > DEPTH_MAX and _is_deep(document):
-        raise ValueError("it is too deep")
+        raise ValueError("the JSON is nested too deeply")
     return document
 
 

@@ -63,7 +63,7 @@ class _Collector:
     def on_body(self, piece: bytes) -> None:
         self.size += len(piece)
         if self.size > BODY_BYTES_MAX:
-            raise Unavailable("LongAnswer", "the answer is longer than it may be")
+            raise Unavailable("LongAnswer", "the response exceeds the size limit")
         self.pieces.append(piece)
 
     def on_message_complete(self) -> None:
@@ -75,7 +75,7 @@ class Client:
 
     def __init__(self, base: str) -> None:
         parts = urlsplit(base)
-        assert parts.scheme in {"http", "https"}, "the base address is an HTTP URL"
+        assert parts.scheme in {"http", "https"}, "the base address must be an HTTP URL"
         assert parts.hostname is not None
         self._tls = ssl.create_default_context() if parts.scheme == "https" else None
         self._host, self._port = parts.hostname, parts.port or (443 if self._tls else 80)
@@ -107,7 +107,7 @@ class Client:
             f"{name}: {value}\r\n" for name, value in sent.items()
         )
         if not head.count("\n") == head.count("\r") == len(sent) + 1:
-            raise ValueError("a path or a header of a request holds a line break")
+            raise ValueError("a request path or header contains a line break")
         try:
             async with (
                 Span(f"{method} {path.partition('?')[0]}", self._authority),
@@ -116,7 +116,7 @@ class Client:
                 return await self._exchange(head.encode("latin-1") + b"\r\n", data, method)
         except (OSError, TimeoutError, httptools.HttpParserError) as error:
             raise Unavailable(
-                "NoAnswer", f"{self._authority} does not answer: {describe(error)}"
+                "NoAnswer", f"{self._authority} does not respond: {describe(error)}"
             ) from None
 
     async def _exchange(self, head: bytes, data: bytes, method: str) -> Reply:
@@ -146,5 +146,5 @@ async def _receive(reader: asyncio.StreamReader, method: str) -> Reply:
     length = collector.headers.get("content-length")
     complete = collector.done or (method == "HEAD" and collector.head_done)
     if not status or (not complete and (length is None or int(length) != collector.size)):
-        raise Unavailable("CutAnswer", "the connection ended before the answer did")
+        raise Unavailable("CutAnswer", "the connection closed before the response was complete")
     return Reply(status, collector.headers, b"".join(collector.pieces))

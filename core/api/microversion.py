@@ -48,8 +48,8 @@ class Microversions(NamedTuple):
         if not self.lowest <= version <= self.highest:
             raise Fault(
                 406,
-                f"Version {requested} is not supported by the API. Minimum is {version_text(self.lowest)}"
-                f" and maximum is {version_text(self.highest)}.",
+                f"Version {requested} is not supported by the API. Minimum is "
+                f"{version_text(self.lowest)} and maximum is {version_text(self.highest)}.",
             )
         return version
 

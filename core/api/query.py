@@ -52,9 +52,9 @@ class Query:
                 raw, keep_blank_values=True, errors="strict", max_num_fields=FIELD_COUNT_MAX
             )
         except (UnicodeDecodeError, ValueError):
-            raise bad_request("The query string cannot be read.") from None
+            raise bad_request("The query string is malformed.") from None
         if any("\0" in value for _, value in self.fields):
-            raise bad_request("The query string holds a NUL character.")
+            raise bad_request("The query string contains a NUL character.")
         self._last = dict(self.fields)
 
     def get(self, name: str) -> str | None:

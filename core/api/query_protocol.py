@@ -52,7 +52,7 @@ def fields(raw: str) -> dict[str, str]:
             encoding="utf-8",
         )
     except ValueError as error:
-        raise QueryFault("MalformedQueryString", f"the query cannot be read: {error}") from None
+        raise QueryFault("MalformedQueryString", f"the query is malformed: {error}") from None
     return dict(pairs)
 
 
@@ -67,7 +67,7 @@ def form_of(request: Request, raw: bytes) -> dict[str, str]:
     if request.method == "GET":
         return fields(request.query)
     if request.query:
-        raise invalid("the parameters of a POST belong into its body")
+        raise invalid("the parameters of a POST request must be in its body")
     try:
         return fields(raw.decode())
     except UnicodeDecodeError:
@@ -84,7 +84,7 @@ def nested(params: Mapping[str, str]) -> dict[str, Any]:
     for name, value in params.items():
         node, steps = top, name.split(".")
         if len(steps) > DEPTH_MAX:
-            raise invalid(f"{name[:100]} is too deep")
+            raise invalid(f"{name[:100]} is nested too deeply")
         for step in steps[:-1]:
             node = node.setdefault(step, {})
             if not isinstance(node, dict):

@@ -105,7 +105,7 @@ class RouteTable:
                 or 501 for an unimplemented extension.
         """
         if f"{path.strip('/')}/".startswith(self._not_built):
-            raise Fault(501, "This extension of the API is not built.")
+            raise Fault(501, "This API extension is not supported.")
         leaf = self._walk(self._root, path.strip("/").split("/"), 0, ())
         if leaf is None:
             raise Fault(404, "The resource could not be found.")
@@ -149,5 +149,5 @@ def decoded(segment: str) -> str:
     except UnicodeDecodeError:
         raise bad_request("The request target is not UTF-8.") from None
     if "\0" in value:
-        raise bad_request("The request target holds a NUL character.")
+        raise bad_request("The request target contains a NUL character.")
     return value

@@ -72,9 +72,9 @@ def text(least: int = 0, most: int | None = None, *, pattern: str | None = None)
         if most is not None and len(value) > most:
             raise invalid_field(where, value, "is too long")
         if compiled is not None and not compiled.fullmatch(value):
-            raise invalid_field(where, value, "does not match what is allowed")
+            raise invalid_field(where, value, "does not match the required pattern")
         if "\0" in value:
-            raise invalid_field(where, value, "holds a NUL character")
+            raise invalid_field(where, value, "contains a NUL character")
 
     return check
 

@@ -53,7 +53,7 @@ class Authenticator:
         if self._revoked.revoked(identity):
             raise Refused("RevokedToken", "the token has been revoked")
         if identity.access_limited and not limited:
-            raise Refused("LimitedToken", "the token is for other requests")
+            raise Refused("LimitedToken", "the token's access rules do not allow this request")
         return identity
 
     def _open(self, token: str, now_us: int) -> Identity:

@@ -79,7 +79,7 @@ def _check_time(text: str, form: str, now_s: int) -> None:
     try:
         seconds = timegm(datetime.strptime(text, form).timetuple())  # noqa: DTZ007 - UTC by definition
     except ValueError:
-        raise bad("the time of the signature cannot be read") from None
+        raise bad("the signature timestamp is malformed") from None
     if abs(now_s - seconds) > SKEW_MAX_S:
         raise bad("the signature is too old or from the future")
 
@@ -123,13 +123,13 @@ def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
         raise bad("the credential scope is malformed")
     _, date, region, service, _ = parts
     if service == "s3":
-        raise bad("a signature made for S3 opens nothing here")
+        raise bad("a signature scoped to S3 is not valid for this service")
     if not stamp.startswith(date) or len(date) != 8:
-        raise bad("the signature's date is not that of its scope")
+        raise bad("the signature's date does not match its credential scope")
     _check_time(stamp, "%Y%m%dT%H%M%SZ", now_s)
     signed = [name for name in fields.get("SignedHeaders", "").split(";") if name]
     if "host" not in signed or any(name not in headers for name in signed):
-        raise bad("the signed headers do not hold the host, or are missing")
+        raise bad("the signed headers omit the host header, or a signed header is missing")
     canonical = "\n".join(
         (
             request.verb.upper(),

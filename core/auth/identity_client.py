@@ -231,7 +231,9 @@ class IdentityLink:
                     await self._link.wait_up(ASK_TIMEOUT_S / 2)
                 frame = await self._link.ask(operation, 0, msgspec.msgpack.encode(call))
         except TimeoutError:
-            raise Unavailable("NoIdentityService", "the identity service does not answer") from None
+            raise Unavailable(
+                "NoIdentityService", "the identity service does not respond"
+            ) from None
         if frame.status not in {wire.OK, wire.ABSENT}:
             raise Unavailable("NoIdentityService", "the identity service cannot be reached")
         return frame.status, frame.head

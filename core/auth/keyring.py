@@ -77,7 +77,7 @@ async def follow(keyring: Keyring) -> None:
             Corrupt,
             OSError,
         ) as error:
-            log.warning("the token keys could not be read again: %s", error)
+            log.warning("the token keys could not be reloaded: %s", error)
 
 
 async def loaded(directory: Path, timeout_s: float) -> Keyring:
@@ -131,14 +131,14 @@ def read(directory: Path) -> dict[int, bytes]:
     for number, path in numbered(directory).items():
         try:
             if path.stat().st_mode & 0o077:
-                raise Corrupt("OpenKey", f"{path} can be read by others: chmod 600 it")
+                raise Corrupt("OpenKey", f"{path} is readable by other users: run chmod 600 on it")
             secret = bytes.fromhex(path.read_text().strip())
         except FileNotFoundError:  # An old key was removed concurrently.
             continue
         except ValueError:
             secret = b""
         if len(secret) != KEY_BYTES:
-            raise Corrupt("BadKey", f"{path} holds no key")
+            raise Corrupt("BadKey", f"{path} does not contain a valid key")
         secrets[number] = secret
     return secrets
 

@@ -134,7 +134,7 @@ class Policy:
         # Avoid `register_defaults`, whose deep copies take longer than the rest of the setup.
         self._enforcer.registered_rules = {default.name: default for default in defaults}
         self.names = frozenset(self._enforcer.registered_rules)
-        assert len(self.names) == len(defaults), "a rule is named twice"
+        assert len(self.names) == len(defaults), "duplicate rule name"
         # Parse now, so that a broken file fails at startup instead of during a request.
         self._enforcer.load_rules()
 
@@ -144,7 +144,7 @@ class Policy:
         `target` supplies the rule's `%(…)s` values, with nested dicts flattened to dotted keys.
         """
         if rule not in self.names:
-            log.error("the policy rule %s is not known, so it denies", rule)
+            log.error("the policy rule %s is not known, so access is denied", rule)
             return False
         return bool(
             self._enforcer.enforce(rule, flat(target), identity.credentials(), do_raise=False)

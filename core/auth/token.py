@@ -173,13 +173,13 @@ def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Ident
             key.cipher.decrypt(nonce, sealed[PRINT_BYTES + NONCE_BYTES :], prefix.encode())
         )
     except (InvalidTag, ValueError, msgspec.DecodeError):
-        raise Refused("BadToken", "the token does not verify") from None
+        raise Refused("BadToken", "the token failed verification") from None
     return _identity(payload)
 
 
 def _identity(payload: _Payload) -> Identity:
     if payload.format != FORMAT:
-        raise Refused("BadToken", "the token is of another format")
+        raise Refused("BadToken", "the token has an unsupported format")
     scope: dict[str, Any] = {}
     if payload.scope == "p":
         scope["project_id"] = _unpack(payload.target)

@@ -51,10 +51,12 @@ class Fetcher:
                     where = _next(where, response.headers.get("Location", ""))
                     continue
                 if response.status != 200:
-                    raise Unavailable("BadAnswer", f"the server answers {response.status}")
+                    raise Unavailable("BadAnswer", f"the server returned status {response.status}")
                 if response.headers.get("Content-Encoding", "identity").lower() != "identity":
                     raise Unavailable(
-                        "BadAnswer", "the server compresses although it was asked not to"
+                        "BadAnswer",
+                        "the server compressed the response although identity encoding was "
+                        "requested",
                     )
                 yield Download(response.content_length, _paced(chunks_of(response)))
                 return
@@ -68,7 +70,7 @@ async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     async for chunk in chunks:
         received += len(chunk)
         if clock() > end + received / BODY_BYTES_PER_S_MIN:
-            raise Unavailable("TooSlow", "the server sends too slowly")
+            raise Unavailable("TooSlow", "the server's transfer rate is too low")
         yield chunk
 
 
@@ -77,7 +79,7 @@ def _next(where: ParsedUrl, location: str) -> ParsedUrl:
     try:
         following = parse_url(urljoin(base, location))
     except ValueError:
-        raise refused("a redirect leads nowhere") from None
+        raise refused("a redirect has an invalid location") from None
     if where.tls and not following.tls:
         raise refused("a redirect leads from https to http")
     return following

@@ -70,7 +70,9 @@ async def _request(
             encoding = response.headers.get("Transfer-Encoding", "chunked").lower()
             length = response.headers.get("Content-Length", "")
             if encoding != "chunked" or len(length) > LENGTH_DIGITS_MAX:
-                raise Unavailable("BadAnswer", "the server does not tell where its answer ends")
+                raise Unavailable(
+                    "BadAnswer", "the server's response has no valid length or chunked encoding"
+                )
             yield response
 
 
@@ -97,7 +99,7 @@ def _as_unavailable() -> Iterator[None]:
     try:
         yield
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-        reason = getattr(error, "os_error", "no answer in time")
+        reason = getattr(error, "os_error", "timed out")
         if (
             isinstance(reason, ConnectionError) and reason.errno
         ):  # asyncio's message has only the error number.
@@ -106,9 +108,11 @@ def _as_unavailable() -> Iterator[None]:
     except aiohttp.ClientPayloadError:
         raise Unavailable("Truncated", "the server ended the connection too early") from None
     except (aiohttp.ClientConnectionError, TimeoutError):
-        raise Unavailable("BadAnswer", "the server fell silent, or ended the connection") from None
+        raise Unavailable(
+            "BadAnswer", "the server stopped responding or closed the connection"
+        ) from None
     except (aiohttp.ClientError, aiohttp.http.HttpProcessingError):
-        raise Unavailable("BadAnswer", "the server speaks no HTTP") from None
+        raise Unavailable("BadAnswer", "the server's response is not valid HTTP") from None
 
 
 def _proxy_for(url: str) -> str | None:
@@ -158,9 +162,9 @@ class ExternalClient:
                 async for piece in chunks_of(response):
                     received += piece
                     if len(received) > size_max:
-                        raise Unavailable("LongAnswer", "the answer is longer than it may be")
+                        raise Unavailable("LongAnswer", "the response exceeds the size limit")
         except TimeoutError:
-            raise Unavailable("NoAnswer", "the server does not answer in time") from None
+            raise Unavailable("NoAnswer", "the server did not respond in time") from None
         response_headers = {name.lower(): value for name, value in response.headers.items()}
         return Reply(response.status, response_headers, bytes(received))
 

@@ -133,7 +133,7 @@ class Connection(asyncio.Protocol, ABC):
         try:
             data = self._tls.receive(data)
         except ssl.SSLError as error:
-            log.debug("no TLS with %s: %s", self._peer, error)
+            log.debug("TLS with %s failed: %s", self._peer, error)
             self.close()
             return b""
         return data
@@ -334,7 +334,7 @@ def fault_of_framing(request: Request) -> tuple[int, str] | None:
         is_number = length is None or (length.isdigit() and len(length) <= LENGTH_DIGITS_MAX)
         return None if is_number else (400, "Content-Length is not a number")
     if length is not None or request.version == "1.0":
-        return 400, "Transfer-Encoding goes neither with Content-Length nor with HTTP/1.0"
+        return 400, "Transfer-Encoding cannot be used with Content-Length or with HTTP/1.0"
     is_chunked = encoding.strip().lower() == b"chunked"
     return None if is_chunked else (501, "only the chunked transfer encoding is supported")
 

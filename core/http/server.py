@@ -218,7 +218,7 @@ class HttpConnection(Connection):
         ):
             self._reject(431, "the request headers are too large")
         if b"\n" in value or b"\r" in value or b"\0" in value:
-            self._reject(400, "a header value holds a line break or NUL")
+            self._reject(400, "a header value contains a line break or NUL")
         name = name.lower()
         previous = self._headers.get(name)
         if previous is not None and name in SINGLE_HEADERS:
@@ -515,7 +515,7 @@ def _head_of(lines: list[bytes]) -> bytes:
     """Join the header lines, raising Refused if one contains a line break."""
     head = b"\r\n".join(lines)
     if not head.count(b"\n") == head.count(b"\r") == len(lines) - 1:
-        raise Refused("BadHeader", "a response header holds a line break")
+        raise Refused("BadHeader", "a response header contains a line break")
     return head
 
 

@@ -60,7 +60,11 @@ class ServerCertificate:
             try:
                 self._newest = self._load()
             except (OSError, ValueError) as error:
-                log.error("%s cannot be used, the former one stays: %s", self._files[0], error)
+                log.error(
+                    "%s cannot be used, so the previous certificate stays in use: %s",
+                    self._files[0],
+                    error,
+                )
         if self._newest is not self.context:
             connection.context = self._newest
 
@@ -81,4 +85,4 @@ class ServerCertificate:
 
 
 def _no_pass_phrase() -> str:
-    raise ValueError("the key is locked by a pass phrase")
+    raise ValueError("the key is encrypted with a passphrase")

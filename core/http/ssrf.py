@@ -52,17 +52,17 @@ class ParsedUrl(NamedTuple):
 def parse_url(url: str) -> ParsedUrl:
     """Parse and validate an HTTP or HTTPS URL, or raise Refused("BadUrl")."""
     if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
-        raise refused("the URL is too long, or holds characters that must be escaped")
+        raise refused("the URL is too long or contains characters that must be escaped")
     try:
         parts = urlsplit(url)
         port = parts.port
     except ValueError:
-        raise refused("the URL cannot be read") from None
+        raise refused("the URL is malformed") from None
     scheme = parts.scheme.lower()
     if scheme not in PORTS:
-        raise refused("only http and https are asked")
+        raise refused("only http and https URLs are supported")
     if not parts.hostname or "@" in parts.netloc or "%" in parts.netloc:
-        raise refused("the URL needs a plain host name, and takes no credentials")
+        raise refused("the URL must have a plain host name and no credentials")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     return ParsedUrl(scheme, parts.hostname, port or PORTS[scheme], target)
 
@@ -100,7 +100,7 @@ def check(address: Address, port: int, allow: Iterable[Network], ports: Containe
     if any(not _public(candidate) for candidate in {address, *embedded(address)}):
         raise refused(f"the address {address} is not public")
     if port not in PORTS.values() and port not in ports:
-        raise refused(f"the port {port} is not one that may be asked")
+        raise refused(f"the port {port} is not allowed")
 
 
 def _public(address: Address) -> bool:

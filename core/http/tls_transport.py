@@ -82,7 +82,7 @@ class TlsTransport(asyncio.Transport):
         except ssl.SSLWantReadError:
             self._silent += 1
             if self._silent > SILENT_RECORDS_MAX:
-                raise ssl.SSLError("the client says nothing in too many records") from None
+                raise ssl.SSLError("the client sent too many records without data") from None
         return b""
 
     def _flush(self) -> None:

@@ -84,7 +84,7 @@ class WebSocketUpgrade(Response):
         except ValueError:  # Raised for non-ASCII bytes.
             is_handshake = False
         if not is_handshake:
-            refusal = web.Response(status=400, text="this is no handshake of a WebSocket\n")
+            refusal = web.Response(status=400, text="this is not a WebSocket handshake\n")
             refusal.force_close()
             return refusal
         await socket.prepare(web_request)

@@ -39,7 +39,7 @@ class Attempt(NamedTuple):
     async def check(self, db: Connection) -> None:
         """Raise AttemptLost if this attempt no longer holds the job."""
         if not await self.queue.holds(db, self.row):
-            raise AttemptLost(f"attempt {self.row['attempts']} is over")
+            raise AttemptLost(f"attempt {self.row['attempts']} no longer holds the job")
 
 
 CURRENT: ContextVar[Attempt | None] = ContextVar("attempt", default=None)

@@ -151,7 +151,7 @@ class Worker(Generic[S]):
                     await self._look()
                     await self.tidy()
                 except (Unavailable, sa.exc.SQLAlchemyError) as error:
-                    log.warning("work waits for the database: %s", error)
+                    log.warning("jobs are waiting for the database: %s", error)
                 await self._sleep()
         finally:
             tasks = (renewing, *self._tasks)
@@ -215,7 +215,7 @@ class Worker(Generic[S]):
             try:
                 await self._renew()
             except (Unavailable, sa.exc.SQLAlchemyError) as error:
-                log.warning("work could not be renewed: %s", error)
+                log.warning("job leases could not be renewed: %s", error)
 
     async def _renew(self) -> None:
         began_s, held_jobs = asyncio.get_running_loop().time(), dict(self._held)
@@ -256,7 +256,7 @@ class Worker(Generic[S]):
         except TimeoutError:
             if not lease.expired():
                 raise
-            raise AttemptLost("it has ended, or its lease could not be renewed") from None
+            raise AttemptLost("the job has ended, or its lease could not be renewed") from None
         finally:
             if self._held.get(row["id"]) is held_job:
                 del self._held[row["id"]]
@@ -276,7 +276,9 @@ class Worker(Generic[S]):
             async with self.hold(row, began_s):
                 await self._attempt(self._handlers[row["kind"]], row)
         except AttemptLost as error:
-            log.warning("%s of %s is left to others: %s", row["kind"], row["subject_id"], error)
+            log.warning(
+                "%s of %s is left to another worker: %s", row["kind"], row["subject_id"], error
+            )
         finally:
             self._at_work.pop(row["id"], None)
 
@@ -314,7 +316,7 @@ class Worker(Generic[S]):
         if until_us >= row["deadline_us"]:
             await self._fail(handler, row, reason)
             return
-        log.info("%s of %s is tried again: %s", row["kind"], row["subject_id"], reason)
+        log.info("%s of %s will be retried: %s", row["kind"], row["subject_id"], reason)
         async with self._service.database.write() as db:
             await self._queue.release(db, row["id"], until_us)
 

@@ -47,7 +47,7 @@ class Metrics:
     def _lines(self) -> Iterator[str]:
         """Yield the metrics in the Prometheus text format 0.0.4."""
         name = "ringstack_request_seconds"
-        yield from _head(name, "histogram", "Time until the answer's head was ready.")
+        yield from _head(name, "histogram", "Time until the response headers were ready.")
         for (api, method, status), row in sorted(self._requests.items()):
             labels = f'api="{api}",method="{method}",status="{status}"'
             for bound, total in zip((*BUCKETS_S, "+Inf"), accumulate(row[:-1]), strict=True):

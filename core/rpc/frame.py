@@ -74,7 +74,7 @@ def decode_header(data: bytes | memoryview | bytearray, offset: int = 0) -> Fram
     """Decode a header, raising Corrupt if a length exceeds its limit."""
     head = FrameHead(*HEADER.unpack_from(data, offset))
     if head.head_bytes > limits.FRAME_HEAD_BYTES_MAX or head.body_bytes > limits.FRAME_BYTES_MAX:
-        raise Corrupt("FrameTooLarge", "a frame announces more than its limit")
+        raise Corrupt("FrameTooLarge", "a frame's declared length exceeds the limit")
     return head
 
 
@@ -98,7 +98,7 @@ def read_hello(data: bytes) -> bytes:
             receive records from a peer with a newer format, because it would misread them.
     """
     if data[: len(PROTOCOL)] != PROTOCOL:
-        raise Corrupt("BadHello", "the other side does not speak this protocol")
+        raise Corrupt("BadHello", "the peer does not use this protocol")
     if data[: len(MAGIC)] != MAGIC:
         raise Corrupt("BadHello", describe_mismatch("the peer", data[len(PROTOCOL)]))
     return data[len(MAGIC) :]

@@ -149,7 +149,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
                 continue
             if total > BUFFER_BYTES // 2:
                 if total > self._frame_bytes_max:
-                    raise Corrupt("FrameTooLarge", "a guest's frame is too large")
+                    raise Corrupt("FrameTooLarge", "a joining node's frame is too large")
                 have = self._end - first
                 self._large = unfilled(total)
                 self._large[:have] = self._view[first : self._end]
@@ -317,7 +317,7 @@ class ServerConnection(FrameProtocol):
                 self._frame_bytes_max = BUFFER_BYTES
                 return
             if not self._server.admits(self.peer):
-                log.warning("refused node %s: it is not on the list of nodes", self.peer)
+                log.warning("rejected node %s: it is not in the membership list", self.peer)
                 self.abort()
                 return
         self.transport.write(framing.hello(self._nonce))
@@ -337,7 +337,7 @@ class ServerConnection(FrameProtocol):
         """Verify the client's proof before anything else is read."""
         server_proof = framing.check_client_proof(self._server.key, self._nonce, data)
         if server_proof is None:
-            log.warning("refused a connection that does not know the installation's key")
+            log.warning("rejected a connection that does not have the installation's key")
             self.abort()
             return
         self._raw_bytes = 0
@@ -435,7 +435,7 @@ class FrameServer:
         """Disconnect nodes that are no longer in the membership list."""
         for connection in list(self.connections):
             if connection.peer is not None and not self.admits(connection.peer):
-                log.warning("cut a link of node %s: it was removed", connection.peer)
+                log.warning("disconnected node %s: it was removed", connection.peer)
                 connection.abort()
 
     def flush(self) -> None:
@@ -502,10 +502,10 @@ class LinkConnection(FrameProtocol):
             return
         name, expected_name = peer_name(tls), self._link.node
         if not trusting(self._link.trust).admits(name):
-            log.warning("%s is not on the list of nodes", name)
+            log.warning("%s is not in the membership list", name)
             self.abort()
         elif expected_name not in {"", name}:
-            log.warning("%s is at the address of %s", name, expected_name)
+            log.warning("found node %s at the address of node %s", name, expected_name)
             self.abort()
 
     def raw_received(self, data: bytes) -> None:
@@ -520,7 +520,7 @@ class LinkConnection(FrameProtocol):
         if not framing.check_server_proof(
             self._link.key, self._server_nonce, self._client_nonce, data
         ):
-            raise Corrupt("BadProof", "the server does not know the installation's key")
+            raise Corrupt("BadProof", "the server does not have the installation's key")
         self._raw_bytes = 0
         if not self.ready.done():
             self.ready.set_result(None)
@@ -533,7 +533,7 @@ class LinkConnection(FrameProtocol):
         """Fail the handshake or every call in flight."""
         super().connection_lost(exc)
         if not self.ready.done():
-            self.ready.set_exception(ConnectionResetError("refused during the handshake"))
+            self.ready.set_exception(ConnectionResetError("rejected during the handshake"))
             self.ready.exception()
         self._link.lost(self)
 

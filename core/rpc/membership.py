@@ -56,11 +56,11 @@ class Membership(msgspec.Struct, frozen=True):
         if member.name in self.removed:
             raise Conflict("NodeRemoved", f"node {member.name} was removed: choose another name")
         if self.member(member.name) is not None:
-            raise Conflict("NodeExists", f"there is a node {member.name} already")
+            raise Conflict("NodeExists", f"node {member.name} already exists")
         if any(existing.address == member.address for existing in self.members):
             raise Conflict("AddressTaken", f"another node listens at {member.address}")
         if len(self.members) >= MEMBERS_MAX:
-            raise Refused("TooManyNodes", f"a cluster has at most {MEMBERS_MAX} nodes")
+            raise Refused("TooManyNodes", f"a cluster can have at most {MEMBERS_MAX} nodes")
         return msgspec.structs.replace(
             self, version=self.version + 1, members=(*self.members, member)
         )
@@ -159,5 +159,5 @@ def decode_signed(data: bytes | memoryview) -> Signed:
         for member in document.roster.members:
             check_member(member)
     except (msgspec.MsgspecError, Refused) as error:
-        raise Corrupt("CorruptRoster", f"the list of nodes is damaged: {error}") from None
+        raise Corrupt("CorruptRoster", f"the membership list is corrupt: {error}") from None
     return Signed(document.roster, document.signature)

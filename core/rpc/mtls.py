@@ -62,7 +62,7 @@ class Trust:
             self._stamp = stamp
             roster = decode_signed(path.read_bytes()).roster
         except (OSError, Corrupt) as error:
-            log.error("the list of nodes cannot be read: %s", error)
+            log.error("the membership list cannot be read: %s", error)
             return False
         self._roster = roster
         self._admitted = frozenset(member.name for member in roster.members) - frozenset(

@@ -85,7 +85,7 @@ class ServiceLink:
                     pieces.append(body)
                     rest = more.rest
         except TimeoutError:
-            raise Unavailable("NoAnswer", f"{self._name} does not answer: too slow") from None
+            raise Unavailable("NoAnswer", f"{self._name} did not respond in time") from None
         names = {name.lower(): value for name, value in reply_head.headers}
         return Reply(reply_head.status, names, b"".join(pieces))
 
@@ -95,5 +95,5 @@ class ServiceLink:
         """Send one frame and return the reply's head and body, or raise Unavailable."""
         frame = await self._link.ask(self._operation, 0, wire.encode(head), data)
         if frame.status != wire.OK:
-            raise Unavailable("NoAnswer", f"{self._name} does not answer")
+            raise Unavailable("NoAnswer", f"{self._name} does not respond")
         return msgspec.msgpack.decode(frame.head, type=wire.ReplyHead), bytes(frame.body)

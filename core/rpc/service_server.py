@@ -56,7 +56,7 @@ class ServiceCalls:
                 return
             request = request_of(head, bytes(frame.body))
         except (msgspec.MsgspecError, ValueError) as error:
-            log.warning("a malformed call was refused: %s", error)
+            log.warning("rejected a malformed call: %s", error)
             connection.reply(frame, wire.BAD)
             return
         try:
@@ -102,7 +102,7 @@ def request_of(head: wire.CallHead, body: bytes) -> Request:
         ValueError: The target is not an absolute ASCII path.
     """
     if not head.target.startswith("/") or not head.target.isascii():
-        raise ValueError("the target is no path")
+        raise ValueError("the request target is not a valid path")
     path, _, query = head.target.partition("?")
     headers = {name.lower().encode("latin-1"): value.encode() for name, value in head.headers}
     request = Request(head.method, path, query, headers)

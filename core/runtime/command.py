@@ -50,7 +50,7 @@ async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) ->
         async with asyncio.timeout(timeout_s):
             output, errors = await process.communicate(data or None)
     except TimeoutError:
-        raise Unavailable("Slow", f"{command[0]} did not end within {timeout_s:g} s") from None
+        raise Unavailable("Slow", f"{command[0]} did not finish within {timeout_s:g} s") from None
     finally:
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):

@@ -22,4 +22,4 @@ def exit_with_parent(parent: str | None) -> None:
     """Request SIGTERM on parent death, and exit now if the parent is already dead."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if parent is not None and os.getppid() != int(parent):
-        sys.exit("the process that started this one has gone")
+        sys.exit("the parent process has exited")

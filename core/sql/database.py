@@ -259,7 +259,9 @@ class Database:
                 del resource_events[before:]
                 raise
             return
-        assert self._writer is not asyncio.current_task(), "this task would wait for itself"
+        assert self._writer is not asyncio.current_task(), (
+            "a nested write transaction would deadlock"
+        )
         async with Span("write", "database"), self._writing, self._connected() as connection:
             await connection.execution_options(**{WRITE: True})
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
@@ -299,7 +301,7 @@ class Database:
             if isinstance(error, sa.exc.DBAPIError) and is_away(error):
                 raise
             await self._check_open(connection)
-            log.exception("no account is kept of %s", ", ".join(sorted(changes)))
+            log.exception("the accounting hook failed for %s", ", ".join(sorted(changes)))
 
     async def _check_open(self, connection: AsyncConnection) -> None:
         """Raise Unavailable if SQLite has rolled back the whole transaction.
@@ -335,7 +337,9 @@ class Database:
                     torn = (await connection.exec_driver_sql("PRAGMA foreign_key_check")).all()
                     if torn:
                         tables = ", ".join(sorted({str(row[0]) for row in torn}))
-                        raise Corrupt("References", f"rows would refer to nothing in {tables}")
+                        raise Corrupt(
+                            "References", f"foreign key constraints would be violated in {tables}"
+                        )
             finally:
                 # The next connection enforces foreign keys again.
                 await connection.invalidate()
@@ -346,7 +350,7 @@ class Database:
             async with asyncio.timeout(CLOSE_S):
                 await self.engine.dispose()
         except TimeoutError:
-            log.warning("a connection to the database does not close")
+            log.warning("a database connection did not close in time")
 
 
 def _prepare_sqlite(connection: Any, record: object) -> None:
@@ -405,7 +409,10 @@ def _migrate(connection: sa.Connection, schema: Schema) -> None:
     if current is None:
         _create(connection, schema)
     elif current > schema.head:
-        text = f"the database is at revision {current} of {schema.version_table}, this version knows {schema.head}"
+        text = (
+            f"the database is at revision {current} of {schema.version_table}, but this "
+            f"version supports only up to {schema.head}"
+        )
         raise Refused("NewerDatabase", f"{text}: install the newer version again")
     elif current != schema.head:
         _upgrade(connection, schema)

@@ -131,7 +131,7 @@ async def transition(db: Connection, table: sa.Table, name: str, event: Step, ch
 
 async def delete(db: Connection, table: sa.Table, *conditions: sa.ColumnElement[bool]) -> int:
     """Delete the rows that match the conditions and return their number."""
-    assert conditions, "nothing deletes a whole table"
+    assert conditions, "delete requires at least one condition"
     return int((await db.execute(sa.delete(table).where(*conditions))).rowcount)
 
 

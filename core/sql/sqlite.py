@@ -129,7 +129,7 @@ async def connect(url: str) -> aiosqlite.Connection:
         sqlite3.OperationalError: The file cannot be opened.
     """
     path = sa.make_url(url).database
-    assert path, "connections share a file, never memory"
+    assert path, "the database must be a file, not in memory"
     # Open the file before starting the thread. Otherwise the thread could report a failure to an
     # event loop that has already closed.
     opened = sqlite3.connect(path, check_same_thread=False)

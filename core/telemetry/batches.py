@@ -92,14 +92,14 @@ def read(raw: bytes) -> tuple[Batch, bytes]:
             signed.signature, PURPOSE + signed.packed
         )
     except (InvalidSignature, ValueError):
-        raise Corrupt("BadSignature", "its signature does not fit") from None
+        raise Corrupt("BadSignature", "the batch signature is invalid") from None
     unpacking = zlib.decompressobj()
     try:
         plain = unpacking.decompress(signed.packed, UNPACKED_BYTES_MAX)
     except zlib.error:
-        raise Corrupt("BadBatch", "it can not be decompressed") from None
+        raise Corrupt("BadBatch", "the batch cannot be decompressed") from None
     if not unpacking.eof or unpacking.unused_data:
-        raise Corrupt("BadBatch", "it is too long, or not whole")
+        raise Corrupt("BadBatch", "the batch is too large or incomplete")
     return _decoded(plain, Batch), signed.key
 
 
@@ -107,4 +107,4 @@ def _decoded(raw: bytes, kind: type[Any]) -> Any:
     try:
         return msgspec.msgpack.decode(raw, type=kind)
     except msgspec.MsgspecError as error:
-        raise Corrupt("BadBatch", f"it can not be read: {error}") from None
+        raise Corrupt("BadBatch", f"the batch cannot be decoded: {error}") from None

@@ -104,7 +104,7 @@ class Data:
             image = await access.open_image(call, db)
             if image.row["status"] != states.QUEUED:
                 states.check_move(image.row["status"], status)
-                raise conflict(f"Image {image.row['id']} has bytes already.")
+                raise conflict(f"Image {image.row['id']} already has data.")
             requested_quota = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
             await limits.check(db, call, image.row["owner"], requested_quota)
             _check_described(image.row, status)
@@ -159,7 +159,7 @@ def announced(call: ApiRequest) -> int | None:
         raise bad_request("Invalid or missing image size in request headers.")
     length = call.request.body.length
     if length is not None and length != int(text):
-        raise bad_request("The announced size is not the length of the body.")
+        raise bad_request("The declared size does not match the length of the body.")
     return int(text)
 
 

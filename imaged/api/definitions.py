@@ -147,8 +147,8 @@ class Properties(Definitions):
             if not prefix or not name.startswith(prefix):
                 raise Fault(
                     404,
-                    f"Property {name} does not start with the expected resource type association prefix of"
-                    f" '{prefix}'.",
+                    f"Property {name} does not start with the expected resource type "
+                    f"association prefix of '{prefix}'.",
                 )
             name = name.removeprefix(prefix)
         _, row = await self._get_definition(call, PROPERTY, name)
@@ -240,5 +240,6 @@ def _tag(row: Row) -> dict[str, Any]:
 def _check_open(within: Row) -> None:
     if within["protected"]:
         raise forbidden(
-            f"Metadata definition namespace {within['namespace']} is protected and cannot be changed."
+            f"Metadata definition namespace {within['namespace']} is protected and cannot be "
+            "changed."
         )

@@ -186,7 +186,7 @@ class Imports:
         if image.row["status"] not in states.READABLE:
             raise Fault(404, f"Image {image.row['id']} is not stored in the store '{STORE}'.")
         raise forbidden(
-            f"Image {image.row['id']} is in the store '{STORE}' alone and cannot be taken out of it."
+            f"Image {image.row['id']} cannot be removed from '{STORE}', which is its only store."
         )
 
 
@@ -213,7 +213,8 @@ def _check_start(row: Row, method: str) -> None:
         raise conflict("Image with status active cannot be target for import")
     if status != WAIT[method]:
         raise conflict(
-            f"Image needs to be in '{WAIT[method]}' state to use '{method}' method, and is in '{status}'"
+            f"Image needs to be in '{WAIT[method]}' state to use '{method}' method, and is in "
+            f"'{status}'"
         )
     for name in ("container_format", "disk_format"):
         if not row[name]:
@@ -233,7 +234,7 @@ def _check_stores(body: dict[str, Any], method: str) -> None:
     if stores is not None:
         stores_valid = isinstance(stores, list) and all(store == STORE for store in stores)
         if not stores_valid:
-            raise conflict("A store that was asked for is not available on this node.")
+            raise conflict("A requested store is not available on this node.")
     if method == COPY:
         raise bad_request(f"Image is already present at store '{STORE}'")
 
@@ -246,10 +247,10 @@ def _ours(call: ApiRequest, body: dict[str, Any]) -> Location:
     if location is None:
         scheme = urlsplit(url).scheme if url.isprintable() and "[" not in url else ""
         raise bad_request(
-            f"Locations of the scheme '{scheme[:20]}' are not stored here; only {SCHEME} is."
+            f"Locations with the scheme '{scheme[:20]}' are not supported; use {SCHEME}."
         )
     if not call.is_allowed("service_api"):
-        raise forbidden("Only services may name a volume as a location.")
+        raise forbidden("Only services may specify a volume as a location.")
     return location
 
 
@@ -264,7 +265,7 @@ def _validation(body: dict[str, Any]) -> str | None:
         raise bad_request("validation_data holds os_hash_algo and os_hash_value")
     value = validation_data["os_hash_value"]
     if validation_data["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
-        raise bad_request(f"The hash algorithm is {HASH_ALGORITHM} here.")
+        raise bad_request(f"The hash algorithm must be {HASH_ALGORITHM}.")
     if HEX.fullmatch(value.lower()) is None:
-        raise bad_request("os_hash_value is no SHA-512 in hexadecimal.")
+        raise bad_request("os_hash_value is not a hexadecimal SHA-512 digest.")
     return value.lower()

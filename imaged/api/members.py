@@ -115,7 +115,7 @@ class Members:
             row = await self._one(call, db)
             # The owner may also be a member, but must not set other members' status.
             if row["member_id"] != call.identity.project_id and not access.sees_everything(call):
-                raise forbidden("A project says for itself whether it wants an image.")
+                raise forbidden("Only the member project can change its membership status.")
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.member({**row, **changes})
 
@@ -144,14 +144,14 @@ class Tags:
         """Add a tag to an image."""
         tag = call.variables["tag_value"]
         if len(tag) > NAME_CHARS_MAX:
-            raise bad_request(f"A tag has at most {NAME_CHARS_MAX} characters.")
+            raise bad_request(f"A tag can have at most {NAME_CHARS_MAX} characters.")
         async with self._database.write() as db:
             row = (await access.open_image(call, db)).row
             tags = row["tags"]
             if tag in tags:
                 return
             if len(tags) >= TAG_COUNT_MAX:
-                raise Fault(413, f"An image has at most {TAG_COUNT_MAX} tags.")
+                raise Fault(413, f"An image can have at most {TAG_COUNT_MAX} tags.")
             await images.change(db, row, self._library.now_us(), tags=unique([*tags, tag]))
 
     async def remove(self, call: ApiRequest) -> None:

@@ -237,7 +237,8 @@ class Namespaces:
             row = await open_namespace(call, db)
             if row["protected"]:
                 raise forbidden(
-                    f"Metadata definition namespace {row['namespace']} is protected and cannot be deleted."
+                    f"Metadata definition namespace {row['namespace']} is protected and "
+                    "cannot be deleted."
                 )
             await rows.delete(db, metadefs_db.NAMESPACES, metadefs_db.NAMESPACES.c.id == row["id"])
 
@@ -281,7 +282,8 @@ class Namespaces:
             row = await open_namespace(call, db)
             if row["protected"]:
                 raise forbidden(
-                    f"Metadata definition namespace {row['namespace']} is protected and cannot be changed."
+                    f"Metadata definition namespace {row['namespace']} is protected and "
+                    "cannot be changed."
                 )
             if not await metadefs_db.dissociate(db, row["id"], call.variables["name"]):
                 raise Fault(404, f"Failed to find resource type {call.variables['name']} to delete")

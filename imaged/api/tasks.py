@@ -100,7 +100,7 @@ class Tasks:
                 raise bad_request(f"Task '{name}' is required")
         task_input = body["input"]
         if body["type"] != tasks.LEGACY or not isinstance(task_input, dict):
-            raise bad_request("The only type of task that can be made is 'import'.")
+            raise bad_request("Only tasks of type 'import' can be created.")
         for name in NEEDED:
             if name not in task_input:
                 raise bad_request(f"Input does not contain '{name}' field")
@@ -133,7 +133,7 @@ class Tasks:
         call.allow()
         raise Fault(
             405,
-            "This operation is currently not permitted on Glance Tasks. They are auto deleted after reaching"
-            " the time based on their expires_at property.",
+            "This operation is currently not permitted on Glance Tasks. They are auto deleted "
+            "after reaching the time based on their expires_at property.",
             headers=(("Allow", "GET"),),
         )

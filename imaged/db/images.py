@@ -231,7 +231,7 @@ async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -
     changes |= {"status": to, "updated_us": now_us}
     same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
     if not await rows.update_where(db, TABLE, changes, *same):
-        raise conflict(f"Image {row['id']} has changed meanwhile.")
+        raise conflict(f"Image {row['id']} was modified concurrently.")
     _record_status_event(db, row, to)
     return {**row, **changes}
 

@@ -139,11 +139,13 @@ async def check_unread(library: Service, image_id: str) -> None:
 def check_counts(tags: list[str], properties: Mapping[str, str]) -> None:
     """Raise Fault 413 if the tags or properties exceed the limits for listings."""
     if len(tags) > TAG_COUNT_MAX:
-        raise Fault(413, f"An image has at most {TAG_COUNT_MAX} tags.")
+        raise Fault(413, f"An image can have at most {TAG_COUNT_MAX} tags.")
     if len(properties) > PROPERTY_COUNT_MAX:
-        raise Fault(413, f"An image has at most {PROPERTY_COUNT_MAX} properties.")
+        raise Fault(413, f"An image can have at most {PROPERTY_COUNT_MAX} properties.")
     if sum(map(len, properties.values())) > PROPERTIES_CHARS_MAX:
-        raise Fault(413, f"An image's properties have at most {PROPERTIES_CHARS_MAX} characters.")
+        raise Fault(
+            413, f"An image's properties can have at most {PROPERTIES_CHARS_MAX} characters."
+        )
 
 
 def _check_formats(row: Row, edited: Row) -> None:

@@ -46,7 +46,7 @@ def detect(size: int) -> Parser:
         findings = [finding for finding in findings if finding.format != "gpt"]
     if len(findings) > 1:
         format_names = ", ".join(sorted(names))
-        return Finding("several", None, (f"it is several formats at once: {format_names}",))
+        return Finding("several", None, (f"it matches several formats: {format_names}",))
     return findings[0] if findings else Finding("raw", size)
 
 
@@ -84,7 +84,10 @@ def rejection_reason(
         allowed = frozenset({str(disk_format)})
     if finding.format in allowed:
         return None
-    return f"Image content does not match disk_format: {disk_format} was declared, {finding.format} found"
+    return (
+        f"Image content does not match disk_format: {disk_format} was declared, "
+        f"{finding.format} found"
+    )
 
 
 def bootable(disk_format: str | None, container_format: str | None) -> str | None:

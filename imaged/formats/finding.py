@@ -55,5 +55,5 @@ def sized(virtual_size: int, problems: list[str]) -> int | None:
     """Return the virtual size, or record a problem and return None if out of range."""
     if 0 <= virtual_size <= VIRTUAL_BYTES_MAX:
         return virtual_size
-    problems.append(f"it says that it holds {virtual_size} bytes")
+    problems.append(f"its declared virtual size of {virtual_size} bytes is out of range")
     return None

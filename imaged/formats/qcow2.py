@@ -35,13 +35,13 @@ def parse(head: bytes) -> Parser:
         if features & EXTERNAL_DATA:
             problems.append("it has an external data file")
         if features & ~KNOWN:
-            problems.append(f"it needs features that are not known ({features & ~KNOWN:#x})")
+            problems.append(f"it requires unknown features ({features & ~KNOWN:#x})")
         if features & CORRUPT:
             problems.append("it is marked as corrupt")
         begin = number(head, 100, 4)
     virtual_size = sized(number(head, 24, 8), problems)
     if not HEAD_BYTES - 32 <= begin <= EXTENSION_AREA_BYTES_MAX:
-        problems.append("the length of its header is absurd")
+        problems.append("its header length is invalid")
         return Finding("qcow2", virtual_size, tuple(problems))
     area = yield Need(begin, EXTENSION_AREA_BYTES_MAX)
     problems += _extensions(area)

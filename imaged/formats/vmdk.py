@@ -30,11 +30,13 @@ def parse(head: bytes, size: int) -> Parser:
         problems.append("its version is not known")
     sectors = number(head, 12, 8, little=True)
     if not sectors:
-        problems.append("its header holds no disk, so that its descriptor may name any file")
+        problems.append(
+            "its header declares no disk capacity, so its descriptor could reference any file"
+        )
     virtual_size = sized(sectors * SECTOR, problems)
     begin, length = number(head, 28, 8, little=True), number(head, 36, 8, little=True)
     if not 1 <= begin <= READ_BYTES_MAX // SECTOR or not 1 <= length <= READ_BYTES_MAX // SECTOR:
-        problems.append("its descriptor is not where one can be")
+        problems.append("its descriptor has an invalid offset or length")
         return Finding("vmdk", virtual_size, tuple(problems))
     text = yield Need(begin * SECTOR, length * SECTOR)
     problems += descriptor_problems(text.partition(b"\0")[0])
@@ -62,7 +64,7 @@ def descriptor_problems(raw: bytes) -> list[str]:
         problems.append("it has a parent")
     extents = [line for line in lines if EXTENT.match(line)]
     if len(extents) != 1 or WHOLE.match(extents[0]) is None:
-        problems.append("its extents name other files")
+        problems.append("its extents reference other files")
     return problems
 
 

@@ -19,7 +19,7 @@ from imaged.ingest.scratch import ScratchFile, free_bytes
 from imaged.service import Service
 
 TOOL = "qemu-img"
-INSTALL = "qemu-img is not installed: `apt-get install qemu-utils` on the machine of the API"
+INSTALL = "qemu-img is not installed: run `apt-get install qemu-utils` on the API node"
 PIECE_BYTES = 4 << 20
 FREE_BYTES_MIN = 1 << 30
 MEMORY_BYTES = 2 << 30
@@ -75,10 +75,13 @@ class Converter:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None or finding.virtual_size is None:
-            raise Refused("Hostile", reason or "the size of the disk inside is not known")
+            raise Refused("Hostile", reason or "the image's virtual size is not known")
         needed = row["size"] + finding.virtual_size
         if needed > self._library.settings.conversion_bytes_max:
-            raise Refused("TooLarge", f"its conversion may take {needed} bytes of scratch space")
+            raise Refused(
+                "TooLarge",
+                f"the conversion may need {needed} bytes of scratch space, which exceeds the limit",
+            )
         free = await self._library.env.offload(lambda: free_bytes(self._library.scratch))
         if row["size"] + FREE_BYTES_MIN > free:
             raise Unavailable("NoScratch", "there is too little scratch space")

@@ -26,4 +26,4 @@ async def screen(disk: Disk, size: int) -> Finding:
     except StopIteration as done:
         finding: Finding = done.value
         return finding
-    return Finding("endless", None, ("its header leads in circles",))
+    return Finding("endless", None, ("its header contains circular references",))

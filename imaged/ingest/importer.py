@@ -32,7 +32,7 @@ from imaged.service import STORE, Service
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
-DIED = "the process that worked on it has died"
+DIED = "the worker process died"
 TOLD_US = 2_000_000
 MIB = 1 << 20
 # Statuses of an image that is waiting for data or for an import.
@@ -57,7 +57,7 @@ class Importer:
             await rows.update(db, tasks.TABLE, task_id, changes)
             task = await rows.by_id(db, tasks.TABLE, task_id)
         if task is None:
-            raise Refused("NoTask", "its task is gone")
+            raise Refused("NoTask", "the import task no longer exists")
         try:
             return await self._import(job, task)
         except Refused:
@@ -124,7 +124,7 @@ class Importer:
             if row is None:
                 raise images.absent(image_id)
             if fresh and row["status"] != states.QUEUED:
-                raise conflict(f"Image {image_id} has been given bytes meanwhile.")
+                raise conflict(f"Image {image_id} has received data from another request.")
             if not fresh:
                 await limits.check_quota(
                     db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)}

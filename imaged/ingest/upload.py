@@ -45,7 +45,8 @@ def deleted_during_upload(image_id: str) -> Fault:
     """Return the 410 Fault for an image that was deleted during its upload."""
     return Fault(
         410,
-        f"Image {image_id} could not be found after upload. The image may have been deleted during the upload.",
+        f"Image {image_id} could not be found after upload. The image may have been deleted "
+        "during the upload.",
     )
 
 
@@ -122,7 +123,9 @@ class Uploader:
             async with database.read() as db:
                 if await images.get(db, image_id) is None:
                     raise deleted_during_upload(image_id) from None
-            raise conflict(f"Image {image_id} gets its bytes from somebody else by now.") from None
+            raise conflict(
+                f"Image {image_id} is now receiving its data from another request."
+            ) from None
 
     async def _end(self, claim: Claim, status: str, **changes: Any) -> None:
         async with self._library.database.write() as db:
@@ -152,7 +155,7 @@ class Uploader:
                 raise Fault(413, f"The incoming image is too large: {error.message}") from None
             raise
         if size_hint is not None and stored.size != size_hint:
-            raise Fault(400, f"{size_hint} bytes were announced and {stored.size} came")
+            raise Fault(400, f"{size_hint} bytes were declared but {stored.size} were received")
         return stored
 
     async def _enforce_quota(
@@ -185,7 +188,7 @@ class Uploader:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None:
-            log.warning("the bytes of image %s are refused: %s", row["id"], reason)
+            log.warning("rejected the data of image %s: %s", row["id"], reason)
             raise Fault(415, reason)
         return finding
 

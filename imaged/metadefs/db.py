@@ -117,7 +117,8 @@ async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
     if row is None:
         raise Fault(
             404,
-            f"The metadata definition {kind} with name={name} was not found in namespace={within['namespace']}.",
+            f"The metadata definition {kind} with name={name} was not found in "
+            f"namespace={within['namespace']}.",
         )
     return row
 
@@ -145,7 +146,8 @@ async def define(db: Connection, within: Row, row: Row) -> None:
 def taken(within: Row, kind: str, name: str) -> Fault:
     """Return the 409 Fault for a duplicate definition."""
     return conflict(
-        f"A metadata definition {kind} with name={name} already exists in namespace={within['namespace']}."
+        f"A metadata definition {kind} with name={name} already exists in "
+        f"namespace={within['namespace']}."
     )
 
 
@@ -189,8 +191,9 @@ async def associate(db: Connection, within: Row, row: Row) -> None:
     for other in await associations(db, within["id"]):
         if other["name"] == row["name"]:
             raise conflict(
-                f"The metadata definition resource-type association of resource-type={row['name']} to"
-                f" namespace={within['namespace']} already exists."
+                "The metadata definition resource-type association of "
+                f"resource-type={row['name']} to namespace={within['namespace']} already "
+                "exists."
             )
     await rows.insert(db, ASSOCIATIONS, row)
 

@@ -25,14 +25,14 @@ def choice(title: str, description: str, *values: str) -> Row:
 
 def trait(description: str) -> Row:
     """Return a property that requires or forbids a host trait."""
-    return choice("Trait of hosts", description, "required", "forbidden")
+    return choice("Host trait", description, "required", "forbidden")
 
 
 NAMESPACES: tuple[Row, ...] = (
     {
         "namespace": "OS::Compute::Machine",
         "display_name": "Machine",
-        "description": "What a guest needs of the machine that runs it.",
+        "description": "Virtual hardware that the guest requires.",
         "resource_type_associations": [
             {"name": IMAGE},
             {"name": VOLUME, "properties_target": "image"},
@@ -41,19 +41,35 @@ NAMESPACES: tuple[Row, ...] = (
             "hw_machine_type": choice("Machine type", "The chipset.", "pc", "q35"),
             "hw_firmware_type": choice("Firmware", "How the guest boots.", "bios", "uefi"),
             "hw_disk_bus": choice(
-                "Bus of disks", "What the guest has a driver for.", "virtio", "scsi", "sata", "ide"
+                "Disk bus",
+                "Choose a type for which the guest has a driver.",
+                "virtio",
+                "scsi",
+                "sata",
+                "ide",
             ),
             "hw_vif_model": choice(
-                "Network card", "What the guest has a driver for.", "virtio", "e1000", "rtl8139"
+                "Network card",
+                "Choose a type for which the guest has a driver.",
+                "virtio",
+                "e1000",
+                "rtl8139",
             ),
-            "hw_qemu_guest_agent": choice("Guest agent", "QEMU's runs in the guest.", "yes", "no"),
+            "hw_qemu_guest_agent": choice(
+                "Guest agent", "Whether the QEMU guest agent runs in the guest.", "yes", "no"
+            ),
             "os_type": choice(
-                "Kind of system", "Decides who is administrator.", "linux", "windows"
+                "Operating system type",
+                "Determines the administrator account name.",
+                "linux",
+                "windows",
             ),
-            "os_admin_user": choice("Administrator", "Whose password is set from outside."),
+            "os_admin_user": choice(
+                "Administrator", "The account whose password can be set from outside the guest."
+            ),
             "os_shutdown_timeout": {
-                "title": "Time to shut down",
-                "description": "Seconds until a guest that does not power itself off is powered off.",
+                "title": "Shutdown timeout",
+                "description": "Seconds to wait for a clean shutdown before the guest is powered off.",
                 "type": "integer",
                 "minimum": 0,
                 "maximum": 9999,
@@ -62,35 +78,37 @@ NAMESPACES: tuple[Row, ...] = (
     },
     {
         "namespace": "OS::Compute::Traits",
-        "display_name": "Traits of hosts",
-        "description": "Servers run only on hosts that have, or have not, these traits.",
+        "display_name": "Host traits",
+        "description": "Traits that a host must or must not have to run the server.",
         "resource_type_associations": [
             {"name": FLAVOR, "prefix": "trait:"},
             {"name": IMAGE, "prefix": "trait:"},
         ],
         "properties": {
             "HW_ARCH_X86_64": trait("Processors of x86-64."),
-            "HW_CPU_X86_AVX2": trait("Processors with AVX2, where an operator has said so."),
-            "STORAGE_DISK_SSD": trait("Solid-state disks, where an operator has said so."),
+            "HW_CPU_X86_AVX2": trait("Processors with AVX2, as declared by an operator."),
+            "STORAGE_DISK_SSD": trait("Solid-state disks, as declared by an operator."),
         },
     },
     {
         "namespace": "OS::Compute::Aggregate",
-        "display_name": "Groups of hosts",
-        "description": "Flavors that ask for it run in aggregates that say the same.",
+        "display_name": "Host aggregates",
+        "description": "Servers with these flavor properties run in aggregates with matching metadata.",
         "resource_type_associations": [
             {"name": AGGREGATE},
             {"name": FLAVOR, "prefix": "aggregate_instance_extra_specs:"},
         ],
         "properties": {
-            "ssd": choice("Solid-state disks", "The hosts have them.", "true", "false"),
-            "purpose": choice("Purpose", "What the hosts are kept for."),
+            "ssd": choice(
+                "Solid-state disks", "Whether the hosts have this hardware.", "true", "false"
+            ),
+            "purpose": choice("Purpose", "The purpose for which the hosts are reserved."),
         },
     },
     {
         "namespace": "OS::OperatingSystem",
         "display_name": "Operating system",
-        "description": "What is installed, as a note for people and programs.",
+        "description": "Informational description of the installed software.",
         "resource_type_associations": [
             {"name": IMAGE},
             {"name": VOLUME, "properties_target": "image"},
@@ -98,7 +116,7 @@ NAMESPACES: tuple[Row, ...] = (
         ],
         "properties": {
             "os_distro": choice("Distribution", "Its usual name in small letters: debian, fedora."),
-            "os_version": choice("Version", "As the distribution writes it."),
+            "os_version": choice("Version", "The version as published by the distribution."),
         },
     },
 )

@@ -97,9 +97,9 @@ class Record:
                     await self.check()
                     await self._forget()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
-                log.warning("usage is not compared for now: %s", error)
+                log.warning("usage reconciliation failed and will be retried: %s", error)
             except Exception:  # Do not crash: the other services share this process.
-                log.exception("usage is not compared for now")
+                log.exception("usage reconciliation failed and will be retried")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def check(self) -> int:
@@ -116,7 +116,9 @@ class Record:
                 if not _is_so(open_rows.get(name), now.get(name))
             ]
             if wrong and open_rows:
-                log.warning("usage of %d things of the kind %s was not kept", len(wrong), kind)
+                log.warning(
+                    "usage records were out of date for %d resources of type %s", len(wrong), kind
+                )
             for at in range(0, len(wrong), AT_ONCE):
                 async with self._database.write() as db:
                     await self._write(db, kind, wrong[at : at + AT_ONCE])

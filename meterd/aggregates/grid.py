@@ -46,7 +46,10 @@ def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
         np.concatenate([series.timestamps for series in series_list]), return_inverse=True
     )
     if len(times) * len(series_list) > CELLS_MAX:
-        message = f"{len(series_list)} metrics at {len(times)} instants are too many: ask for a shorter time or a coarser granularity"
+        message = (
+            f"{len(series_list)} metrics at {len(times)} timestamps exceed the limit: request "
+            "a shorter time range or a coarser granularity"
+        )
         raise Unaggregable(message)
     hole = fill if isinstance(fill, float) else np.nan
     values = np.full((len(times), len(series_list)), hole)

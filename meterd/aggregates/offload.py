@@ -35,7 +35,7 @@ async def in_thread(work: Callable[[GoOn], T]) -> T:
 
     def go_on() -> None:
         if left.is_set():
-            raise TimeoutError("nobody waits for it")
+            raise TimeoutError("the request was abandoned by its caller")
 
     result = asyncio.get_running_loop().run_in_executor(THREADS, work, go_on)
     try:

@@ -95,7 +95,9 @@ def evaluate(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None] = lamb
         try:
             result = _node(tree, grid, keys, go_on)
         except TypeError:  # Comparisons produce booleans, which numpy cannot subtract.
-            raise Unaggregable("Comparisons cannot be computed with like numbers") from None
+            raise Unaggregable(
+                "Comparison results cannot be used as numbers in arithmetic"
+            ) from None
     return _grid(result)
 
 
@@ -153,7 +155,7 @@ def _rolled(method: str, window: int, grid: Grid) -> Grid:
         message = f"Rolling window '{window}' is greater than serie length '{length}'"
         raise Unaggregable(message)
     if window * grid.values.size > ROLLED_MAX:
-        raise Unaggregable("The rolling window is too long for so many measures")
+        raise Unaggregable("The rolling window is too large for this number of measures")
     values = _method(method, sliding_window_view(grid.values.T, window, axis=1), -1)
     times = grid.times[window - 1 + method.startswith(RATE) :]
     return grid._replace(times=times, values=values.T)
@@ -202,7 +204,7 @@ def _paired(
     try:
         values = operator(*(_values(node) for node in nodes))
     except ValueError:
-        raise Unaggregable("Series of different numbers of metrics cannot be computed") from None
+        raise Unaggregable("Cannot combine series with different numbers of metrics") from None
     if not grids:
         return float(values)
     joined = len(grids) == 2 or any(grid.joined for grid in grids)

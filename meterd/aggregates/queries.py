@@ -86,7 +86,9 @@ def check_length(count: int) -> None:
     """Raise Refused if a response would contain too many values."""
     if count > ANSWER_VALUES_MAX:
         message = f"More than {ANSWER_VALUES_MAX} measures"
-        raise Refused("TooMany", f"{message}: ask for a shorter time or a coarser granularity")
+        raise Refused(
+            "TooMany", f"{message}: request a shorter time range or a coarser granularity"
+        )
 
 
 async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> bytes:
@@ -126,7 +128,7 @@ async def measures(points: Points, request: Any) -> bytes:
         return await written([(step, *series) for step, series in series_by_step])
     step = query.resample
     if isinstance(step, str) and query.metric.method.startswith("rate:"):
-        raise Refused("Resample", "A rate has no calendar")
+        raise Refused("Resample", "A rate cannot be resampled to a calendar granularity")
     begin = None if query.start is None else start(query.start, step)
     end = query.stop
     if end is not None:  # Extend the window so that the last step is complete.
@@ -210,7 +212,7 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
         )
         if size > ANSWER_VALUES_MAX * 50:
             raise Refused(
-                "TooMany", "The answer is too long: ask for a shorter time or fewer groups"
+                "TooMany", "The response is too large: request a shorter time range or fewer groups"
             )
         answers.append(result)
     return answers
@@ -250,7 +252,7 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
 def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> None:
     for grid in grids:
         if not grid.joined or isinstance(grid.step, str):
-            raise Refused("History", "Only what is aggregated can be summed over history")
+            raise Refused("History", "Only aggregated series can be summed over history")
         step, times, values = _column(grid, 0, job.fill)
         step_sums = sums.setdefault(int(step), {})
         parts = values * shares(times, int(step), Window(job.start, job.stop))

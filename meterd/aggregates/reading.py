@@ -65,7 +65,8 @@ async def in_steps(
 def _check(count: int) -> None:
     if count > VALUES_MAX:
         message = (
-            f"More than {VALUES_MAX} measures: ask for a shorter time or a coarser granularity"
+            f"More than {VALUES_MAX} measures: request a shorter time range or a coarser "
+            "granularity"
         )
         raise Refused("TooMany", message)
 

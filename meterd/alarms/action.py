@@ -54,7 +54,7 @@ def inside(url: str) -> InternalAction | None:
         return None
     if _RIGHTFUL.fullmatch(where.target):
         return InternalAction(where.target, by_right=True)
-    raise Refused("BadUrl", "with trust+ only signals to resources of this cloud's stacks are sent")
+    raise Refused("BadUrl", "trust+ actions support only signals to stack resources in this cloud")
 
 
 def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin: bool) -> None:
@@ -66,7 +66,7 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
     """
     scheme = url.partition(":")[0].lower()
     if scheme in NOT_BUILT:
-        raise not_built(f"{scheme}:// actions are not built: {NOT_BUILT[scheme]}.")
+        raise not_built(f"{scheme}:// actions are not supported: {NOT_BUILT[scheme]}.")
     if scheme in LOGS:
         if not is_admin:
             raise Fault(401, f"You are not authorized to create action: {url[:80]}")
@@ -74,14 +74,14 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
     if scheme.removeprefix(TRUST) not in WEB:
         raise bad_request(f"Unsupported action {url[:80]}")
     if UNVERIFIED in url:
-        raise not_built(f"{UNVERIFIED} is not built: certificates are always verified.")
+        raise not_built(f"{UNVERIFIED} is not supported: certificates are always verified.")
     try:
         if inside(url) is None:
             where = parse_url(url)
             check_literal(where, allow, ports)
             is_open = where.port in PORTS.values() or where.port in ports
             if literal(where.host) is None and not is_open:
-                raise Refused("BadUrl", f"the port {where.port} is not one that may be asked")
+                raise Refused("BadUrl", f"the port {where.port} is not allowed")
     except Refused as error:
         raise bad_request(f"Unsupported action {url[:80]}: {error.message}") from None
 

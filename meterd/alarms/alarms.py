@@ -95,7 +95,10 @@ def due_us(row: Row, now_us: int) -> int | None:
 def in_vain(row: Row) -> str:
     """Return why an event or pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
-        return f"{NEVER}this cloud has no load balancers, and so no pool {row['rule']['pool_id']}"
+        return (
+            f"{NEVER}this cloud has no load balancers, so pool {row['rule']['pool_id']} does "
+            "not exist"
+        )
     return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
 
 

@@ -53,7 +53,7 @@ def text(most: int, least: int = 0) -> Read:
 
     def read(name: str, value: Any) -> str:
         if not isinstance(value, str) or "\0" in value:
-            raise invalid(name, value, "It should be text.")
+            raise invalid(name, value, "It should be a string.")
         if not least <= len(value) <= most:
             raise invalid(name, value, f"It should have {least} to {most} characters.")
         return value

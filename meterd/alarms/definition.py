@@ -54,7 +54,10 @@ def aggregation(name: str, value: Any) -> str:
     """Validate an aggregation method name, or raise Fault 400."""
     if not isinstance(value, str) or value not in AGGREGATIONS:
         method_names = ", ".join(_PLAIN)
-        message = f"aggregation_method should be one of {method_names}, 1pct to 99pct, each also after rate:"
+        message = (
+            f"aggregation_method should be one of {method_names}, 1pct to 99pct, optionally "
+            "prefixed with rate:"
+        )
         raise invalid(name, value, message)
     return value
 
@@ -65,7 +68,7 @@ def search(name: str, value: Any) -> str:
     with contextlib.suppress(ValueError):
         if isinstance(decoded(query_text.encode()), dict):
             return str(query_text)
-    raise invalid(name, value, "It should be an object of JSON.")
+    raise invalid(name, value, "It should be a JSON object.")
 
 
 _COMPARED = {
@@ -138,13 +141,13 @@ def composite(name: str, value: Any) -> Row:
     """
     parsed = _part(name, value, 1)
     if sum(1 for _ in basic_rules(parsed)) > BASIC_RULES_MAX:
-        raise bad_request(f"A composite rule has at most {BASIC_RULES_MAX} threshold rules")
+        raise bad_request(f"A composite rule can have at most {BASIC_RULES_MAX} threshold rules")
     return parsed
 
 
 def _part(name: str, value: Any, depth: int) -> Row:
     if not isinstance(value, dict) or depth > DEPTH_MAX:
-        message = "It should be an object, within at most five others"
+        message = "It should be an object nested at most five levels deep"
         raise bad_request(f"Invalid input composite rule: {str(value)[:80]}. {message}")
     if len(value) != 1:
         kind = value.get("type")
@@ -285,7 +288,7 @@ def _event_rule(raw_rule: Any) -> Row:
         known_types = sorted(
             {name for source in event_types.KINDS.values() for name in source.types.values()}
         )
-        message = f"This cloud has no such events. It has: {', '.join(known_types)}"
+        message = f"Unknown event type. Supported types: {', '.join(known_types)}"
         raise invalid("event_type", event_type, message)
     return rule
 

@@ -61,7 +61,7 @@ class MetricQueryCache:
         try:
             return await statistics(self._service, alarm, rule, alarm["evaluated_us"])
         except Exception as error:
-            log.exception("the statistics of alarm %s", alarm["id"])
+            log.exception("failed to read the statistics of alarm %s", alarm["id"])
             return Statistics((), f"{FAILED}{type(error).__name__}")
 
 
@@ -93,9 +93,9 @@ class Evaluator:
                 while await self.look():
                     pass
             except (Unavailable, sa.exc.SQLAlchemyError) as error:
-                log.warning("alarms wait for the database: %s", error)
+                log.warning("alarm evaluation is delayed by a database error: %s", error)
             except Exception:  # Do not crash: the other services share this process.
-                log.exception("alarms are not looked at for now")
+                log.exception("alarm evaluation failed and will be retried")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def look(self) -> int:
@@ -125,7 +125,9 @@ class Evaluator:
 
     async def _leave(self, left: Sequence[Row]) -> None:
         """Make unevaluated alarms due again, unless reclaimed or changed meanwhile."""
-        log.warning("%d alarms wait: others of their projects take long", len(left))
+        log.warning(
+            "%d alarms deferred: other alarms in their projects are slow to evaluate", len(left)
+        )
         async with self._database.write() as db:
             for alarm in left:
                 same = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
@@ -166,7 +168,7 @@ class Evaluator:
                 ]
                 await self._conclude(alarm, rule_stats)
         except (Unavailable, sa.exc.SQLAlchemyError) as error:
-            log.warning("alarm %s keeps its state for now: %s", alarm["id"], error)
+            log.warning("evaluation of alarm %s failed, state unchanged: %s", alarm["id"], error)
         except Exception:
             log.exception("alarm %s", alarm["id"])
 

@@ -114,4 +114,6 @@ def unmatchable_reason(rule: Row) -> str:
     lacking = min(
         (trait_fields - {TRAIT + name for name in kind.traits} for kind in kinds), key=len
     )
-    return f"{NEVER}its events have no {', '.join(sorted(lacking))}" if lacking else ""
+    return (
+        f"{NEVER}events of this type do not include {', '.join(sorted(lacking))}" if lacking else ""
+    )

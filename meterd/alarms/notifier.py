@@ -57,7 +57,10 @@ async def announce(db: Connection, service: Service, alarm: Row, decision: Decis
             return
         if await _is_full(db, alarm):
             minute = alarms.time_text(service.now_us() // MINUTE_US * MINUTE_US)
-            reason = f"events of the minute from {minute} are not told: too many wait already"
+            reason = (
+                f"notifications dropped for events in the minute starting {minute}: too many "
+                "are already queued"
+            )
             for url in urls:
                 await alarms.record_failure(db, service, alarm["id"], url, reason)
             return
@@ -95,7 +98,7 @@ async def notify(service: Service, row: Row) -> Finish:
         try:
             await _deliver(service, row, url, payload)
         except Refused as error:  # A retry would fail in the same way.
-            log.warning("alarm %s: an action is refused: %s", row["subject_id"], error.message)
+            log.warning("alarm %s: action rejected: %s", row["subject_id"], error.message)
             reason = NOT_ALLOWED if error.code == "BadUrl" else error.message
         except RingstackError as error:
             failures.append(error.message)
@@ -119,7 +122,10 @@ async def nothing(db: Connection) -> None:
 async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -> None:
     """Record the undelivered URLs in the history. The worker has logged the details."""
     del reason
-    message = f"it was not reached, or did not take it, for {DEADLINE_S // 60} minutes"
+    message = (
+        "the target was unreachable or did not accept the notification for "
+        f"{DEADLINE_S // 60} minutes"
+    )
     now = await rows.by_id(db, work, row["id"])
     for url in now["parameters"]["urls"] if now else ():
         await alarms.record_failure(db, service, row["subject_id"], url, message)
@@ -140,7 +146,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
             status = await post(service, url, payload, row["request_id"])
     except TimeoutError:
         raise Unavailable("NotHeard", "it took too long") from None
-    log.info("alarm %s: its webhook answers %s", row["subject_id"], status)
+    log.info("alarm %s: webhook returned %s", row["subject_id"], status)
     _judge(status)
 
 
@@ -154,7 +160,7 @@ async def _signal(service: Service, row: Row, within: action.InternalAction, pay
         async with service.database.read() as db:
             roles = await service.roles_of(db, *owner)
         if not roles:
-            raise Refused("Forbidden", "its owner may change nothing in its project any more")
+            raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
     status, _ = await service.apps.ask(service.context(*owner), "POST", within.path, payload)
     _judge(status)
 

@@ -117,9 +117,12 @@ def parse_filters(query: Query) -> list[QueryFilter]:
         len(values_by_part["op"]),
         len(values_by_part["type"]),
     } <= {0, count}:
-        raise bad_request("Each q.field needs a q.value, and q.op and q.type for all or for none")
+        raise bad_request(
+            "Each q.field requires a q.value; q.op and q.type must be given for all fields or "
+            "for none"
+        )
     if count > LEAVES_MAX:
-        raise bad_request(f"There are at most {LEAVES_MAX} q.field")
+        raise bad_request(f"At most {LEAVES_MAX} q.field parameters are allowed")
     ops = values_by_part["op"] or ["eq"] * count
     return [
         QueryFilter(*parts)
@@ -143,11 +146,14 @@ def filtered(
         nonlocal count
         count += 1
         if not isinstance(comparison, dict) or len(comparison) != 1 or count > LEAVES_MAX:
-            raise _wrong(f"a comparison has one field, and there are at most {LEAVES_MAX}")
+            raise _wrong(
+                f"each comparison must have one field, and at most {LEAVES_MAX} comparisons "
+                "are allowed"
+            )
         field_name, value = next(iter(comparison.items()))
         name = str(OTHER_NAMES.get(field_name, field_name))
         if name not in fields:
-            raise _wrong(f"{name[:80]} is none of {', '.join(fields)}")
+            raise _wrong(f"{name[:80]} is not one of {', '.join(fields)}")
         if name == project_field and project_id is not None and value != project_id:
             raise not_authorized("project", str(value))
         condition: Condition = compare(fields[name], (name, value))
@@ -161,14 +167,14 @@ def filtered(
 
     def part(node: Any, depth: int) -> Condition:
         if depth > DEPTH_MAX:
-            raise _wrong(f"there are at most {DEPTH_MAX} levels")
+            raise _wrong(f"at most {DEPTH_MAX} nesting levels are allowed")
         if not isinstance(node, dict) or len(node) != 1:
-            raise _wrong("each part is an object with one operator")
+            raise _wrong("each expression must be an object with one operator")
         word, rest = next(iter(node.items()))
         word = word.lower()
         if word in {"and", "or"}:
             if not isinstance(rest, list) or len(rest) < 2:
-                raise _wrong(f'"{word}" takes a list of two or more')
+                raise _wrong(f'"{word}" requires a list of at least two expressions')
             conditions = [part(child, depth + 1) for child in rest]
             return sa.and_(*conditions) if word == "and" else sa.or_(*conditions)
         if word == "not":
@@ -176,9 +182,9 @@ def filtered(
         if word == "in":
             return leaf(one_of, rest)
         if word == "=~":
-            raise not_built('The operator "=~" is not built: ask with "=", "in" or "<".')
+            raise not_built('The operator "=~" is not supported: use "=", "in" or "<".')
         if word not in COMPARISONS:
-            raise _wrong(f"{word[:80]} is no operator")
+            raise _wrong(f"{word[:80]} is not a valid operator")
         return leaf(partial(_compared, word), rest)
 
     return part(tree, 0)
@@ -187,7 +193,7 @@ def filtered(
 def _compared(word: str, field: Field, operand: tuple[str, Any]) -> Any:
     value = field.read(*operand)
     if isinstance(value, bool) and word not in {"=", "!="}:
-        raise _wrong(f"{operand[0]} is neither less nor greater than another")
+        raise _wrong(f"{operand[0]} supports only equality comparisons")
     return COMPARISONS[word](field.column, value)
 
 
@@ -200,13 +206,13 @@ def read_json(name: str, value: Any) -> Any:
     try:
         return decoded(value.encode())
     except (AttributeError, ValueError):
-        raise bad_request(f"{name} expression not valid: it is no JSON") from None
+        raise bad_request(f"{name} expression not valid: no JSON value could be decoded") from None
 
 
 def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
     """Yield (field, descending) pairs from `[{"name": "asc"}, …]`, or raise Fault 400."""
     if not isinstance(order_by, list) or len(order_by) > len(fields):
-        raise bad_request("Order-by expression not valid: it is a list of objects")
+        raise bad_request("Order-by expression not valid: expected a list of objects")
     for item in order_by:
         name, way = (
             next(iter(item.items())) if isinstance(item, dict) and len(item) == 1 else ("", "")

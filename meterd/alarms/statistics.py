@@ -118,7 +118,7 @@ def read(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistic
         if counted_until_us is not None:
             values = _with_idle(rule, dict(points), counted_until_us // SECOND_US)
     except (KeyError, TypeError, ValueError):
-        return Statistics((), f"{FAILED}the answer cannot be read")
+        return Statistics((), f"{FAILED}the response could not be parsed")
     if not values:
         return Statistics((), NO_STEP.format(rule["granularity"]))
     return Statistics(_finite(values[-rule["evaluation_periods"] :]))
@@ -173,10 +173,10 @@ def absent(rule: Row, message: str) -> str:
 def _message(body: Any) -> str:
     """Extract the error message from an API response body."""
     error_body = body if isinstance(body, Mapping) else {}
-    description = error_body.get("description") or error_body.get("error") or "there is no answer"
+    description = error_body.get("description") or error_body.get("error") or "no response"
     if isinstance(description, Mapping):  # For example {"cause": "Invalid input", "reason": …}.
         parts = (description.get(name) for name in ("cause", "reason", "message"))
-        description = ": ".join(str(part) for part in parts if part) or "it is refused"
+        description = ": ".join(str(part) for part in parts if part) or "the request was rejected"
     return str(description)[:1000]
 
 
@@ -187,7 +187,7 @@ async def check_rule(service: Service, alarm: Row) -> None:
     """
     for rule in rules_of(alarm):
         if rule["type"] == BY_METRICS and not rule["metrics"]:
-            raise bad_request("The rule names no metrics.")
+            raise bad_request("The rule does not specify any metrics.")
         if rule["type"] != BY_RESOURCES:
             continue
         creator = creator_of(service.context(alarm["project_id"], alarm["user_id"]).identity)
@@ -200,4 +200,4 @@ async def check_rule(service: Service, alarm: Row) -> None:
             # Ignore a missing resource type, which may be created later.
             if fault.status == 400:
                 reason = fault.reason if isinstance(fault, InputFault) else fault.message
-                raise bad_request(f"The query of the rule is refused: {reason}") from None
+                raise bad_request(f"The rule's query was rejected: {reason}") from None

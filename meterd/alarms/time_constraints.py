@@ -68,7 +68,7 @@ def schedule(text: str) -> Schedule:
     """
     fields = text.lower().split()
     if len(fields) != len(FIELDS) or len(text) > 255:
-        raise ValueError("a line of cron has five fields")
+        raise ValueError("a cron expression must have five fields")
     minutes, hours, dates, months, days = (
         _allowed(field, *bounds) for field, bounds in zip(fields, FIELDS, strict=True)
     )
@@ -88,7 +88,7 @@ def _allowed(field: str, least: int, most: int, names: tuple[str, ...]) -> froze
             end = _number(last, least, names) if ranged else most if stepped else begin
         by = _number(step, 1, ()) if stepped else 1
         if not least <= begin <= end <= most or by < 1:
-            raise ValueError(f"{part} is not within {least} and {most}")
+            raise ValueError(f"{part} is not between {least} and {most}")
         values.update(range(begin, end + 1, by))
     return frozenset(values)
 

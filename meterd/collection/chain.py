@@ -55,15 +55,15 @@ class Chain:
         claimed = batch.host, batch.number, batch.taken_us, actual_digest[:8].hex()
         if claimed != (self._host, number, taken_us, short):
             where = f"batch {batch.number} of {batch.host}"
-            yield Finding(number, taken_us, f"altered: {where} stands in its place")
+            yield Finding(number, taken_us, f"altered: found {where} at this position")
         if self.key and key != self.key:
             yield Finding(number, taken_us, f"signed by another key: {key.hex()}")
         if self.last is not None and batch.previous == b"":
-            yield Finding(number, taken_us, "its node begins anew: it had lost what it had signed")
+            yield Finding(number, taken_us, "chain restarted: the node lost its signing state")
         elif self.last is not None and number != self.last.number + 1:
             yield from self._gap(number, taken_us)
         elif self.last is not None and not batch.previous.startswith(self.last.digest):
-            yield Finding(number, taken_us, "altered: it does not follow the one before")
+            yield Finding(number, taken_us, "altered: does not link to the previous batch")
         self.last, self.key = Link(number, taken_us, actual_digest), key
 
     def _gap(self, number: int, taken_us: int) -> Iterator[Finding]:
@@ -71,7 +71,7 @@ class Chain:
         if self.last is None or number == self.last.number + 1:
             return
         if number <= self.last.number:
-            yield Finding(number, taken_us, "repeated: there is another one with this number")
+            yield Finding(number, taken_us, "repeated: another batch has the same number")
             return
         missing = number - self.last.number - 1
         since = instant_text(self.last.taken_us)

@@ -60,7 +60,7 @@ class HostCalls:
         try:
             batch, _ = batches.read(call.raw)
         except Corrupt as error:
-            raise bad_request(f"The batch is refused: {error.message}") from None
+            raise bad_request(f"The batch was rejected: {error.message}") from None
         self._check(host, batch)
         async with self._service.database.read() as db:
             host_resources = await servers.owned(db, host, batch.taken_us, batch.readings)
@@ -75,19 +75,19 @@ class HostCalls:
 
     def _check(self, host: str, batch: Batch) -> None:
         if batch.host != host:
-            raise forbidden("A host speaks for itself alone.")
+            raise forbidden("A host can only act on its own behalf.")
         ahead_us = batch.taken_us - self._service.now_us()
         if ahead_us > AHEAD_US_MAX:
             log.error("the clock of host %s is %d s ahead", host, ahead_us // 1_000_000)
             if ahead_us <= WAITS_US_MAX:
-                raise Unavailable("Early", "The batch is of the future: it may come again then.")
-            raise bad_request("The batch is of the future.")
+                raise Unavailable("Early", "The batch timestamp is in the future. Retry later.")
+            raise bad_request("The batch timestamp is in the future.")
         if batch.taken_us < 0 or any(
             reading.kind not in servers.TYPES
             or not all(map(math.isfinite, reading.values.values()))
             for reading in batch.readings
         ):
-            raise bad_request("The batch has values that nothing can have.")
+            raise bad_request("The batch contains invalid values.")
 
     def _measured(
         self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
@@ -109,5 +109,5 @@ def _host(call: ApiRequest) -> str:
     call.allow()
     host = call.variables["host"]
     if not call.identity.speaks_for(host):
-        raise forbidden("A host speaks for itself alone.")
+        raise forbidden("A host can only act on its own behalf.")
     return host

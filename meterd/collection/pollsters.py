@@ -231,10 +231,10 @@ class Pollsters:
             try:
                 await self.run_due_tasks()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
-                log.warning("what stands in rows is not measured for now: %s", error)
+                log.warning("polling of database resources failed and will be retried: %s", error)
             except Exception:  # Do not crash: the other services share this process.
                 self._is_left = False
-                log.exception("what stands in rows is not measured for now")
+                log.exception("polling of database resources failed and will be retried")
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def run_due_tasks(self) -> None:
@@ -325,7 +325,7 @@ class Pollsters:
                 try:
                     account = await fetch_account(row["id"])
                 except RingstackError as error:
-                    log.warning("objects of project %s are not counted now: %s", row["id"], error)
+                    log.warning("failed to count the objects of project %s: %s", row["id"], error)
                     unknown.add(row["id"])
                     continue
                 if account.containers or self._register.knows(account_resource(row["id"], now_us)):

@@ -67,7 +67,7 @@ class Requests:
             async with asyncio.timeout(LAST_S):
                 await self.store()
         except (RingstackError, sa.exc.SQLAlchemyError, TimeoutError) as error:
-            log.warning("the last requests are not written down: %s", error)
+            log.warning("failed to store the final request counts: %s", error)
 
     async def run_for_ever(self) -> None:
         """Write the counts every minute until cancelled."""
@@ -76,7 +76,7 @@ class Requests:
             try:
                 await self.store()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
-                log.warning("requests are written down later: %s", error)
+                log.warning("failed to store request counts, will retry: %s", error)
             except Exception:  # Do not crash: the other services share this process.
                 self._left = []
-                log.exception("requests are not written down now")
+                log.exception("failed to store request counts")

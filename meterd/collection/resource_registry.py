@@ -276,7 +276,7 @@ class ResourceRegistry:
         for name in names:
             policy = settings.policy_of(name)
             if policy not in policy_names | {POLICY}:
-                log.error("there is no archive policy %s for %s: it gets %s", policy, name, POLICY)
+                log.error("archive policy %s for %s does not exist: using %s", policy, name, POLICY)
                 policy = POLICY
             new.append(
                 {

@@ -91,7 +91,7 @@ def _interval(value: Any, path: Place = ()) -> int:
     seconds = span(value, path) / SECOND_NS
     least, most = INTERVAL_S
     if not least <= seconds <= most or seconds != int(seconds):
-        raise wrong_value(f"an interval has {least} to {most} whole seconds", path)
+        raise wrong_value(f"the interval must be an integer from {least} to {most} seconds", path)
     return int(seconds)
 
 
@@ -104,7 +104,7 @@ def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
 
     def name(value: Any, place: Place) -> str:
         if value not in meter_names:
-            raise InputFault(f"there is no meter {str(value)[:80]!r} here", place)
+            raise InputFault(f"meter {str(value)[:80]!r} is not valid here", place)
         return str(value)
 
     check_list = listed(name, most=len(meter_names))
@@ -117,7 +117,7 @@ def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
 
 def _method(value: Any, path: Place) -> str:
     if value not in archive_policy.METHODS:
-        raise InputFault(f"there is no aggregation method {str(value)[:80]!r}", path)
+        raise InputFault(f"unknown aggregation method {str(value)[:80]!r}", path)
     return str(value)
 
 
@@ -139,7 +139,7 @@ def _policy(value: Any, path: Place = ()) -> Row:
 
 def _meter(value: Any, path: Place) -> str:
     if value not in UNITS:
-        raise InputFault(f"there is no meter {str(value)[:80]!r}", path)
+        raise InputFault(f"unknown meter {str(value)[:80]!r}", path)
     return str(value)
 
 
@@ -203,7 +203,7 @@ def load(path: Path) -> Settings:
     try:
         return read(raw.decode())
     except UnicodeDecodeError:
-        raise Refused("BadSettings", f"{path} is not in UTF-8") from None
+        raise Refused("BadSettings", f"{path} is not valid UTF-8") from None
     except Refused as error:
         raise Refused("BadSettings", f"{path}, {error.message}") from None
 
@@ -230,7 +230,7 @@ class SettingsFile:
             try:
                 self._settings = load(self._path)
             except Refused as error:
-                log.error("what is measured stays as it was: %s", error.message)
+                log.error("invalid metering settings, keeping the previous ones: %s", error.message)
         return self._settings
 
 

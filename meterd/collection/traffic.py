@@ -40,13 +40,13 @@ class TrafficCalls:
         """Store a report idempotently, skipping accounts that are not projects."""
         call.allow()
         if not call.identity.speaks_for(call.variables["host"]):
-            raise forbidden("A host speaks for itself alone.")
+            raise forbidden("A host can only act on its own behalf.")
         try:
             report = msgspec.json.decode(call.raw, type=Report)
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise bad_request("The report cannot be read.") from None
+            raise bad_request("The report could not be parsed.") from None
         if report.taken_us > self._service.now_us() + AHEAD_US_MAX:
-            raise bad_request("The report is of the future.")
+            raise bad_request("The report timestamp is in the future.")
         by_project: dict[str, list[Used]] = {}
         for entry in report.used if self._settings.now().traffic else ():
             by_project.setdefault(entry.project_id, []).append(entry)

@@ -37,7 +37,7 @@ def _check_names(node: yaml.Node | None) -> None:
         for key, item in node.value:
             if str(key.value) in seen_keys:
                 line = key.start_mark.line + 1
-                raise Refused("BadSettings", f"line {line}: {key.value} stands there twice")
+                raise Refused("BadSettings", f"line {line}: duplicate key {key.value}")
             seen_keys.add(str(key.value))
             _check_names(item)
     elif isinstance(node, yaml.SequenceNode):

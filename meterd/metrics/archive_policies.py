@@ -197,7 +197,7 @@ class ArchivePolicies:
             if await self._rule(db, row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy rule {row['name']} already exists")
             if await rows.count(db, RULES) >= RULES_MAX:
-                raise MetricFault(400, f"There are {RULES_MAX} rules already")
+                raise MetricFault(400, f"The limit of {RULES_MAX} rules has been reached")
             await rows.insert(db, RULES, row)
         where = (("Location", call.url("v1", "archive_policy_rule", row["name"])),)
         return ApiResponse(row, headers=where)
@@ -230,8 +230,8 @@ class ArchivePolicies:
             if await self._rule(db, name) is not None:
                 raise MetricFault(
                     400,
-                    f"Archive policy rule {row['name']} does not support change:"
-                    f" Archive policy rule {name} already exists.",
+                    f"Archive policy rule {row['name']} does not support change: Archive "
+                    f"policy rule {name} already exists.",
                 )
             await rows.update_where(db, RULES, {"name": name}, RULES.c.name == row["name"])
         return row | {"name": name}

@@ -73,7 +73,10 @@ def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
     least = spec.get("min_length", spec.get("min"))
     most = spec.get("max_length", spec.get("max"))
     if least is not None and most is not None and least > most:
-        message = f"Resource attribute value min (or min_length) {least} must be less or equal to max (or max_length) {most}!"
+        message = (
+            f"Resource attribute value min (or min_length) {least} must be less or equal to "
+            f"max (or max_length) {most}!"
+        )
         raise MetricFault(400, f"Invalid input: {message}")
     return spec
 

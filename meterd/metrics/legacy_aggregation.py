@@ -133,7 +133,7 @@ class LegacyAggregation:
             if not steps or not has_method:
                 raise reading.no_aggregation(row["id"], method, about.granularity or steps[0])
         if again not in ACROSS:
-            raise MetricFault(400, f"'{again[:80]}' does not aggregate across metrics")
+            raise MetricFault(400, f"'{again[:80]}' cannot be used to aggregate across metrics")
         referred = [
             Referred(row, selected.policy_of(row), method, (row["id"], method))
             for row in metric_rows

@@ -48,7 +48,7 @@ def _metric_spec(value: Any, path: Path) -> str | Row:
     if isinstance(value, dict):
         definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
         if definition.pop("name", path[-1]) != path[-1]:
-            raise wrong_value("a metric is named as its resource calls it", (*path, "name"))
+            raise wrong_value("the metric name must match its key in the resource", (*path, "name"))
         return definition
     name = uuid_text(value)
     if name is None:
@@ -201,7 +201,9 @@ async def forget(service: Service, metric_ids: Sequence[str]) -> None:
         for at in range(0, len(metric_ids), AT_ONCE):
             await service.measures.forget(metric_ids[at : at + AT_ONCE])
     except Unavailable as error:
-        log.warning("points of %d removed metrics stay for a while: %s", len(metric_ids), error)
+        log.warning(
+            "deletion of the points of %d removed metrics is deferred: %s", len(metric_ids), error
+        )
 
 
 async def sweep(service: Service) -> int:

@@ -20,9 +20,11 @@ async def check(db: Connection, call: ApiRequest) -> None:
     identity = call.identity
     if UNLIMITED & set(identity.roles):
         return
-    for table, label in ((tables.metric, "metrics"), (tables.resource, "revisions of resources")):
+    for table, label in ((tables.metric, "metrics"), (tables.resource, "resource revisions")):
         created_by_caller = table.c.creator_project_id == identity.project_id
         if not identity.project_id:
             created_by_caller &= table.c.creator_user_id == identity.user_id
         if await rows.count(db, table, created_by_caller) >= ROWS_MAX:
-            raise MetricFault(413, f"A project has at most {ROWS_MAX} {label}: remove some")
+            raise MetricFault(
+                413, f"A project can have at most {ROWS_MAX} {label}: delete some first"
+            )

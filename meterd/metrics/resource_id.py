@@ -25,7 +25,7 @@ def resource_id(value: str, creator: str) -> str:
     try:
         return str(uuid5(NAMESPACE, f"{value}\0{creator}"))
     except UnicodeEncodeError:
-        raise ValueError("resource id is not a text") from None
+        raise ValueError("resource id is not a valid Unicode string") from None
 
 
 def id_by(creator: str) -> Check:

@@ -171,7 +171,9 @@ class Resources:
             await quota.check(db, call)
             is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
             if is_moved and row["creator_user_id"] == SERVICE.user_id:
-                raise MetricFault(409, "The cloud measures this resource, and knows whose it is")
+                raise MetricFault(
+                    409, "The owner of a resource managed by the metering service cannot be changed"
+                )
             if changes.get("project_id") not in {None, row["project_id"]}:
                 allow_project(call, changes["project_id"], kind)
             row = await resources.change(self._service, db, row, changes)

@@ -99,7 +99,7 @@ def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[
             fills[name] = fill_of(name, spec, now_ns)
         specs[name] = plain
     if len(specs) > ATTRIBUTES_MAX:
-        raise MetricFault(400, f"A type has at most {ATTRIBUTES_MAX} attributes")
+        raise MetricFault(400, f"A resource type can have at most {ATTRIBUTES_MAX} attributes")
     return specs, fills
 
 
@@ -180,7 +180,7 @@ class ResourceTypes:
             row = await require_type(db, name)
         changes = CHANGES(body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
-            raise MetricFault(400, "Resource type generic has no attributes of its own")
+            raise MetricFault(400, "Resource type generic cannot have custom attributes")
         begun_us = self._service.now_us()
         _, fills = patched(row, changes, begun_us * 1000)
         after: tuple[str, int] | None = ("", 0)
@@ -190,7 +190,7 @@ class ResourceTypes:
         async with self._database.write() as db:
             now = await require_type(db, name)
             if now != row:
-                raise MetricFault(409, f"Resource type {name} was changed meanwhile: try again")
+                raise MetricFault(409, f"Resource type {name} was modified concurrently: try again")
             specs, _ = patched(now, changes, begun_us * 1000)
             if fills:
                 await self._fill(db, row, fills, since_us=begun_us)

@@ -81,7 +81,7 @@ class Search:
         self._conditions += 1
         if self._conditions > CONDITIONS_MAX:
             raise InputFault(
-                f"more than {CONDITIONS_MAX} conditions: `in` takes many values", path[:4]
+                f"more than {CONDITIONS_MAX} conditions: use `in` to match many values", path[:4]
             )
         if not isinstance(tree, dict):
             raise wrong_value("expected a dictionary", path)
@@ -162,11 +162,11 @@ class Search:
         (value,) = values
         if operator == "like":
             if not field.is_text or value is None:
-                raise wrong_value("only texts are like others", at)
+                raise wrong_value("`like` applies only to strings", at)
             clause = field.column.like(value)
             return clause
         has_order = value is not None and not isinstance(value, bool)
         if not has_order and COMPARISONS[operator] not in {_equal, _unequal}:
-            raise wrong_value("null, true and false are neither less nor greater", at)
+            raise wrong_value("null, true and false support only equality comparisons", at)
         clause = COMPARISONS[operator](field.column, value)
         return clause

@@ -90,7 +90,7 @@ async def searched(
             db, field_of, sa.and_(*conditions), page, history=history
         )
     if len(resource_rows) > RESOURCES_MAX:
-        raise MetricFault(400, f"More than {RESOURCES_MAX} resources: search for fewer")
+        raise MetricFault(400, f"More than {RESOURCES_MAX} resources: narrow the search")
     return kind, resource_rows
 
 
@@ -103,7 +103,7 @@ async def referred(
         Fault: 400 if there are too many patterns.
     """
     if len(references) > PATTERNS_MAX:
-        raise MetricFault(400, f"More than {PATTERNS_MAX} names of metrics")
+        raise MetricFault(400, f"More than {PATTERNS_MAX} metric names")
     metrics_by_resource = await metrics.of_resources(db, (row["id"] for row in resource_rows))
     all_metrics = [
         metric_row for metric_rows in metrics_by_resource.values() for metric_row in metric_rows
@@ -139,7 +139,7 @@ def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
         except MetricFault:
             raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
         if name in UNSEEN:
-            raise paging.invalid(f"Resources are not told apart by {name}")
+            raise paging.invalid(f"Resources cannot be grouped by {name}")
 
 
 def check_size(parts: Sequence[Sequence[Referred]]) -> None:

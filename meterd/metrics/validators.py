@@ -80,7 +80,7 @@ def mapping(key: Check, inner: Check, most: int) -> Check:
         for name, item in value.items():
             normalised_key = key(name, (*path, name))
             if normalised_key in validated:
-                raise wrong_value(f"{normalised_key} is there twice", (*path, name))
+                raise wrong_value(f"duplicate key {normalised_key}", (*path, name))
             validated[normalised_key] = inner(item, (*path, name))
         return validated
 
@@ -113,7 +113,7 @@ def text(most: int = 255, least: int = 0) -> Check:
         if len(value) > most:
             raise wrong_value(f"length of value must be at most {most}", path)
         if "\0" in value or any("\ud800" <= sign <= "\udfff" for sign in value):
-            raise wrong_value("a character is not allowed", path)
+            raise wrong_value("value contains an invalid character", path)
         return value
 
     return check

@@ -192,9 +192,7 @@ class Prometheus:
             request = {"query": text, "start_ms": 0, "end_ms": 0}
             selectors = await self._service.measures.calculate("prometheus.selectors", request)
             if len(selectors) != 1:
-                raise QueryRefused(
-                    'invalid parameter "match[]": it is no selector of series', BAD_DATA
-                )
+                raise QueryRefused('invalid parameter "match[]": not a series selector', BAD_DATA)
             matcher_sets.append(_matchers(selectors[0]))
         series_by_id: dict[str, Series] = {}
         async with asyncio.timeout(QUERY_S):
@@ -277,7 +275,7 @@ class Prometheus:
         remote_write.check_kind(header("content-type") or "", header("content-encoding") or "")
         project = call.identity.project_id
         if not project:
-            raise QueryRefused("series belong to a project, and this log-in has none", BAD_DATA)
+            raise QueryRefused("writing series requires a project-scoped token", BAD_DATA)
         until_ms = self._service.now_us() // 1000 + AHEAD_MS
         fit, wrong = list[tuple[str, Sent]](), list[str]()
         for sent in remote_write.decoded(call.raw):
@@ -295,7 +293,7 @@ class Prometheus:
         async for digest, sent in in_turns(fit, SERIES_AT_ONCE):
             metric_id = metric_ids.get(digest)
             if metric_id is None:
-                wrong.append(f"a project has at most {series.SERIES_MAX} series")
+                wrong.append(f"a project can have at most {series.SERIES_MAX} series")
                 continue
             incoming = batch.setdefault(metric_id, Incoming([], [], series.KEEP_S))
             incoming.timestamps.extend(time * MS_NS for time in sent.times_ms)
@@ -303,19 +301,19 @@ class Prometheus:
         if batch:
             await self._service.measures.write(batch)
         if wrong:
-            raise QueryRefused(f"{len(wrong)} series are not kept as sent: {wrong[0]}", BAD_DATA)
+            raise QueryRefused(f"{len(wrong)} series were not fully stored: {wrong[0]}", BAD_DATA)
 
     async def take(self, call: ApiRequest) -> None:
         """Store the metrics scraped from a node's processes, for administrators to query."""
         call.allow()
         if not call.identity.speaks_for(call.variables["node"]):
-            raise forbidden("A node speaks for itself alone.")
+            raise forbidden("A node can only act on its own behalf.")
         try:
             scrape = msgspec.json.decode(call.raw, type=Scrape)
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise QueryRefused("the body cannot be read", BAD_DATA) from None
+            raise QueryRefused("the request body could not be parsed", BAD_DATA) from None
         if len(scrape.series) > SERIES_MAX:
-            raise QueryRefused(f"a node has at most {SERIES_MAX} series", BAD_DATA)
+            raise QueryRefused(f"a node can have at most {SERIES_MAX} series", BAD_DATA)
         told_of = [(series.checked(sample.labels), sample.value) for sample in scrape.series]
         values = {series.digest_of(labels): (labels, value) for labels, value in told_of}
         labels_by_digest = {digest: labels for digest, (labels, _) in values.items()}
@@ -362,13 +360,13 @@ def _fit(sent: Sent, until_ms: int) -> tuple[Sent, str]:
     ]
     fit = Sent(labels, [time for time, _ in samples], [value for _, value in samples])
     if len(samples) < len(sent.values):
-        return fit, f"{labels[NAME]} has samples of the future, or of before 1970"
+        return fit, f"{labels[NAME]} has samples with timestamps in the future or before 1970"
     return fit, ""
 
 
 def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:
     if len(selector) > MATCHES_MAX:
-        raise QueryRefused(f"a selector has at most {MATCHES_MAX} matchers", BAD_DATA)
+        raise QueryRefused(f"a selector can have at most {MATCHES_MAX} matchers", BAD_DATA)
     return [(label, operator, value) for label, operator, value in selector]
 
 
@@ -382,7 +380,7 @@ def _fields(call: ApiRequest) -> list[tuple[str, str]]:
                 call.raw.decode(), keep_blank_values=True, errors="strict", max_num_fields=1000
             )
         except ValueError:
-            raise QueryRefused("the form cannot be read", BAD_DATA) from None
+            raise QueryRefused("the form data could not be parsed", BAD_DATA) from None
     return fields
 
 

@@ -57,7 +57,7 @@ def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
             raise _wrong(name, f'"{text[:80]}" has no time zone') from None
         seconds = parsed.timestamp()
     if not math.isfinite(seconds) or (abs(seconds * 1000) > TIME_MS_MAX and not is_bound):
-        raise _wrong(name, f'"{text[:80]}" is no time')
+        raise _wrong(name, f'"{text[:80]}" is not a valid timestamp')
     return round(max(-TIME_MS_MAX, min(seconds * 1000, TIME_MS_MAX)))
 
 
@@ -98,7 +98,7 @@ def span(params: Mapping[str, str]) -> Span:
     """
     for name in ("start", "end", "step"):
         if not params.get(name):
-            raise _wrong(name, "it is missing")
+            raise _wrong(name, "a value is required")
     start, end = (time_ms(name, params[name]) for name in ("start", "end"))
     if end < start:
         raise _wrong("end", "end timestamp must not be before start time")

@@ -47,7 +47,7 @@ class Sent(NamedTuple):
 
 
 def _malformed(reason: str) -> QueryRefused:
-    return QueryRefused(f"the body cannot be read: {reason}", BAD_DATA)
+    return QueryRefused(f"invalid request body: {reason}", BAD_DATA)
 
 
 def check_kind(content_type: str, encoding: str) -> None:
@@ -60,7 +60,9 @@ def check_kind(content_type: str, encoding: str) -> None:
     ]
     proto = next((parameter for parameter in parameters if parameter.startswith("proto=")), PROTO)
     if encoding.strip().lower() not in {"", "snappy"} or proto != PROTO:
-        raise Fault(415, "remote_write 1.0 is understood (prometheus.WriteRequest, in snappy)")
+        raise Fault(
+            415, "only remote_write 1.0 is supported (prometheus.WriteRequest, snappy-compressed)"
+        )
 
 
 def unpacked(body: bytes) -> bytes:
@@ -95,7 +97,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
             return value, at
         shift += 7
         if shift > 63:
-            raise _malformed("a number is too long")
+            raise _malformed("a varint is too long")
 
 
 class _Count:
@@ -135,16 +137,16 @@ def _fields(data: bytes, count: _Count) -> Iterator[tuple[int, int | bytes]]:
         elif kind in {FIXED64, FIXED32}:
             length = 8 if kind == FIXED64 else 4
         else:
-            raise _malformed(f"there is no kind {kind} of fields")
+            raise _malformed(f"unknown wire type {kind}")
         if at + length > len(data):
-            raise _malformed("it ends within a field")
+            raise _malformed("truncated field")
         yield tag >> 3, data[at : at + length]
         at += length
 
 
 def _text(value: int | bytes) -> str:
     if not isinstance(value, bytes):
-        raise _malformed("a label is no text")
+        raise _malformed("a label is not a string")
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -154,7 +156,7 @@ def _text(value: int | bytes) -> str:
 def _message(value: int | bytes, count: _Count) -> dict[int, int | bytes]:
     """Decode a nested message, keeping the last value of each field."""
     if not isinstance(value, bytes):
-        raise _malformed("a message is a number")
+        raise _malformed("expected a message, found a number")
     fields = list(islice(_fields(value, count), INNER_FIELDS_MAX + 1))
     if len(fields) > INNER_FIELDS_MAX:
         raise _malformed(f"a label or a sample has more than {INNER_FIELDS_MAX} fields")
@@ -165,7 +167,7 @@ def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
     fields = _message(value, count)
     time, number = fields.get(2, 0), fields.get(1, b"\0" * 8)
     if not isinstance(time, int) or not isinstance(number, bytes) or len(number) != 8:
-        raise _malformed("a sample is no number with a time")
+        raise _malformed("a sample has no number value or no timestamp")
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
@@ -180,7 +182,7 @@ def decoded(body: bytes) -> Iterator[Sent | None]:
     try:
         yield from _request(unpacked(body))
     except IndexError:
-        raise _malformed("it ends within a number") from None
+        raise _malformed("truncated varint") from None
 
 
 def _request(message: bytes) -> Iterator[Sent | None]:
@@ -191,7 +193,7 @@ def _request(message: bytes) -> Iterator[Sent | None]:
         if number != 1:
             continue
         if not isinstance(value, bytes):
-            raise _malformed("a series is a number")
+            raise _malformed("expected a series, found a number")
         sent = yield from _series(value, count)
         series, samples = series + 1, samples + len(sent.values)
         if series > SERIES_MAX or samples > SAMPLES_MAX:
@@ -207,15 +209,15 @@ def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
         if part == 1:
             labels += 1
             if labels > LABELS_MAX:
-                raise _malformed(f"a series has more than {LABELS_MAX} fields of labels")
+                raise _malformed(f"a series has more than {LABELS_MAX} label fields")
             label = _message(inner, count)
             name = _text(label.get(1, b""))
-            wrong = f"the label {name[:80]!r} comes twice" if name in sent.labels else wrong
+            wrong = f"duplicate label {name[:80]!r}" if name in sent.labels else wrong
             sent.labels[name] = _text(label.get(2, b""))
         elif part == 2:
             time_ms, sample = _sample(inner, count)
             sent.times_ms.append(time_ms)
             sent.values.append(sample)
         elif part == HISTOGRAMS:
-            wrong = "native histograms are not kept"
+            wrong = "native histograms are not supported"
     return sent._replace(wrong=wrong)

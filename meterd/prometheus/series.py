@@ -64,16 +64,14 @@ def checked(labels: Mapping[str, str]) -> Labels:
     """
     non_empty = {name: value for name, value in labels.items() if value}
     if not METRIC.fullmatch(non_empty.get(NAME, "")):
-        raise QueryRefused(
-            f"a series has no valid name: {non_empty.get(NAME, '')[:80]!r}", BAD_DATA
-        )
+        raise QueryRefused(f"invalid metric name: {non_empty.get(NAME, '')[:80]!r}", BAD_DATA)
     if len(non_empty) > LABELS_MAX:
-        raise QueryRefused(f"a series has at most {LABELS_MAX} labels", BAD_DATA)
+        raise QueryRefused(f"a series can have at most {LABELS_MAX} labels", BAD_DATA)
     for name, value in non_empty.items():
         if not LABEL.fullmatch(name) or len(value) > VALUE_CHARS_MAX or "\0" in value:
-            raise QueryRefused(f"the label {name[:80]!r} cannot be kept", BAD_DATA)
+            raise QueryRefused(f"label {name[:80]!r} has an invalid name or value", BAD_DATA)
     if non_empty[NAME].startswith(OWN):
-        raise QueryRefused(f"names that begin with {OWN} are the cloud's own", BAD_DATA)
+        raise QueryRefused(f"metric names that begin with {OWN} are reserved", BAD_DATA)
     return non_empty
 
 
@@ -275,7 +273,7 @@ async def matching(
                 if is_match(candidate.labels):
                     matches.append(candidate)
             if len(matches) > FOUND_MAX:
-                text = f"a selector matches more than {FOUND_MAX} series: name more labels"
+                text = f"a selector matches more than {FOUND_MAX} series: add more label matchers"
                 raise QueryRefused(text)
             await yield_to_others()
     return matches

@@ -130,7 +130,7 @@ def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     different, number = np.unique(values[present], return_inverse=True)
     if len(different) > GROUPS_MAX or len(different) * steps > CELLS_MAX:
         raise QueryRefused(
-            f"count_values would make more than {GROUPS_MAX} series, or too long ones"
+            f"count_values would produce more than {GROUPS_MAX} series, or too many points"
         )
     places = number * steps + np.nonzero(present)[1]
     counts = np.bincount(places, minlength=len(different) * steps).reshape(-1, steps)
@@ -188,6 +188,6 @@ def aggregated(
             elif operation in SIMPLE:
                 group_values = SIMPLE[operation](values, present)
             else:
-                raise QueryRefused(f"the operator {operation} is not built", "bad_data")
+                raise QueryRefused(f"the operator {operation} is not supported", "bad_data")
             result.append(Row(group_labels, group_values, np.asarray(present.any(0))))
     return _summed(result) if operation == "count_values" else result

@@ -86,7 +86,7 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     times = _times(query_request)
     needs = _needs(query_request, root)
     if len(needs) != len(query_request.series):
-        raise QueryRefused("the series of each selector have to be given", "bad_data")
+        raise QueryRefused("series must be provided for each selector", "bad_data")
     loaded: dict[Selector, list[tuple[Labels, Samples]]] = {}
     count, query = (
         0,
@@ -123,7 +123,10 @@ def _times(query_request: QueryRequest) -> Times:
     if not query_request.step_ms:
         return np.array([query_request.start_ms], np.int64)
     if (query_request.end_ms - query_request.start_ms) // query_request.step_ms >= STEPS_MAX:
-        message = "exceeded maximum resolution of 11,000 points per timeseries. Try decreasing the query resolution (?step=XX)"
+        message = (
+            "exceeded maximum resolution of 11,000 points per timeseries. Try decreasing the "
+            "query resolution (?step=XX)"
+        )
         raise QueryRefused(message, "bad_data")
     return np.arange(
         query_request.start_ms, query_request.end_ms + 1, query_request.step_ms, dtype=np.int64
@@ -150,7 +153,7 @@ async def _read(
         read = await points.read(ids, start_ns, stop_ns)
         most -= sum(len(stored_series.timestamps) for stored_series in read.values())
         if most < 0:
-            raise QueryRefused(f"the query needs more than {SAMPLES_MAX} samples: ask for less")
+            raise QueryRefused(f"the query needs more than {SAMPLES_MAX} samples: narrow the query")
         for metric_id, labels in batch:
             if metric_id in read:
                 stored = read[metric_id]
@@ -178,7 +181,7 @@ def _seconds(time_ms: int) -> float:
 
 def _matrix(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
     if sum(len(samples.times) for _, samples in labelled_samples) > VALUES_MAX:
-        raise QueryRefused(f"the answer would have more than {VALUES_MAX} values")
+        raise QueryRefused(f"the result would have more than {VALUES_MAX} values")
     result = [
         {"metric": dict(labels), "values": _pairs(*samples)}
         for labels, samples in labelled_samples

@@ -166,7 +166,11 @@ def of_series(
     for rows in partners.values():
         if len(rows) > 1 and (np.array([row.present for row in rows]).sum(0) > 1).any():
             side = "left" if swapped else "right"
-            message = f"found duplicate series for the match group on the {side} hand-side of the operation: many-to-many matching not allowed: matching labels must be unique on one side"
+            message = (
+                f"found duplicate series for the match group on the {side} hand-side of the "
+                "operation: many-to-many matching not allowed: matching labels must be unique "
+                "on one side"
+            )
             raise QueryRefused(message)
     result, count = [], 0
     matched_steps: dict[tuple[tuple[str, str], ...], Flags] = {}
@@ -175,7 +179,7 @@ def of_series(
         for partner in partners.get(key, ()):
             count += 1
             if count > PAIRS_MAX:
-                raise QueryRefused(f"an operator brings together more than {PAIRS_MAX} series")
+                raise QueryRefused(f"a binary operation matches more than {PAIRS_MAX} series")
             present = row.present & partner.present
             if not matching.many:
                 if key in matched_steps and (matched_steps[key] & present).any():

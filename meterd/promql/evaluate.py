@@ -95,18 +95,18 @@ class Evaluation:
             return await self._aggregate(node, times)
         if isinstance(node, parser.Call):
             return await self._call(node, times)
-        raise QueryRefused(f"{type(node).__name__} stands where it cannot", "bad_data")
+        raise QueryRefused(f"{type(node).__name__} is not allowed at this position", "bad_data")
 
     async def rows(self, node: Any, times: Times) -> list[Row]:
         """Evaluate an expression of type instant vector."""
         result = await self._value(node, times)
-        assert isinstance(result, list), "the parser has seen to it"
+        assert isinstance(result, list), "the parser guarantees this type"
         return result
 
     async def number(self, node: Any, times: Times) -> Floats:
         """Evaluate an expression of type scalar."""
         result = await self._value(node, times)
-        assert isinstance(result, np.ndarray), "the parser has seen to it"
+        assert isinstance(result, np.ndarray), "the parser guarantees this type"
         return result
 
     def _count(self, values: int) -> None:
@@ -116,7 +116,7 @@ class Evaluation:
         """
         self._values += values
         if self._values > VALUES_MAX:
-            raise QueryRefused("the query has too many series and steps: ask for fewer")
+            raise QueryRefused("the query has too many series and steps: narrow the query")
 
     def _moved(self, node: Any, times: Times) -> Times:
         fixed = fixed_ms(node, self._query.start_ms, self._query.end_ms)
@@ -172,7 +172,7 @@ class Evaluation:
         first = -((length_ms - int(until.min())) // step) * step
         last = int(until.max())
         if (last - first) // step >= SUBQUERY_STEPS_MAX:  # Check before allocating the steps.
-            raise QueryRefused(f"a subquery has at most {SUBQUERY_STEPS_MAX} steps")
+            raise QueryRefused(f"a subquery can have at most {SUBQUERY_STEPS_MAX} steps")
         grid = np.arange(first, last + 1, step, dtype=np.int64)
         if not len(grid):
             return []
@@ -333,7 +333,7 @@ def _matching_of(modifier: Any) -> binary_operators.Matching:
     )
     clause = modifier.matching
     if modifier.fill_values.lhs is not None or modifier.fill_values.rhs is not None:
-        raise QueryRefused("fill modifiers are not built", "bad_data")
+        raise QueryRefused("fill modifiers are not supported", "bad_data")
     return binary_operators.Matching(
         labels=frozenset(clause.labels if clause else ()),
         on=clause is not None and clause.type == parser.LabelModifierType.Include,

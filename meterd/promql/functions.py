@@ -140,7 +140,7 @@ def _expanded(template: str, match: Any) -> str:
 
 def _set(labels: Labels, name: str, value: str) -> Labels:
     if len(value) > LABEL_CHARS_MAX:
-        raise QueryRefused(f"a label has at most {LABEL_CHARS_MAX} characters")
+        raise QueryRefused(f"a label value can have at most {LABEL_CHARS_MAX} characters")
     rest = {key: label_value for key, label_value in labels.items() if key != name}
     return {**rest, name: value} if value else rest
 
@@ -255,7 +255,7 @@ def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> li
     """
     function = ELEMENTS.get(name) or CALENDAR.get(name)
     if function is None:
-        raise QueryRefused(f"the function {name} is not built", "bad_data")
+        raise QueryRefused(f"the function {name} is not supported", "bad_data")
     if name == "clamp":
         rows = [row._replace(present=row.present & ~(numbers[0] > numbers[1])) for row in rows]
     results = [

@@ -72,12 +72,12 @@ def parsed(text: str) -> Any:
         QueryRefused: The query is malformed or exceeds a size, depth or time limit.
     """
     if len(text) > QUERY_CHARS_MAX:
-        raise QueryRefused(f"a query has at most {QUERY_CHARS_MAX} characters", "bad_data")
+        raise QueryRefused(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
     signs = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
     if _depth(signs) > DEPTH_MAX:
-        raise QueryRefused(f"a query has at most {DEPTH_MAX} levels", "bad_data")
+        raise QueryRefused(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
     if sum(1 for _ in OPERATOR.finditer(signs)) > SIGNS_MAX:
-        raise QueryRefused(f"a query has at most {SIGNS_MAX} signs of operators", "bad_data")
+        raise QueryRefused(f"a query can have at most {SIGNS_MAX} operator symbols", "bad_data")
     try:
         root = parser.parse(text)
     except ValueError as error:
@@ -115,7 +115,7 @@ def _check(root: Any) -> None:
         level = [child for node in level for child in children(node)]
         if not level:
             return
-    raise QueryRefused(f"a query has at most {LEVELS_MAX} levels", "bad_data")
+    raise QueryRefused(f"a query can have at most {LEVELS_MAX} levels of nesting", "bad_data")
 
 
 def _spans(node: Any) -> Iterator[int]:
@@ -143,7 +143,7 @@ def selector_of(node: Any) -> Selector:
         QueryRefused: The selector uses `or` between matchers.
     """
     if node.matchers.or_matchers:
-        raise QueryRefused("`or` between matchers is not built", "bad_data")
+        raise QueryRefused("`or` between matchers is not supported", "bad_data")
     matchers = [
         Matcher(matcher.name, _sign(matcher.op), matcher.value)
         for matcher in node.matchers.matchers

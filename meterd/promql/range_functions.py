@@ -345,7 +345,9 @@ def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]
         return
     counts = windows.end - windows.start
     if name == "holt_winters" and int(counts.sum()) > SMOOTHED_MAX:
-        raise QueryRefused(f"this function looks at most at {SMOOTHED_MAX} samples: ask for less")
+        raise QueryRefused(
+            f"this function can process at most {SMOOTHED_MAX} samples: narrow the query"
+        )
     slices = np.cumsum(np.where(counts, counts + WINDOW_SAMPLES, 0)) // SLICE_SAMPLES
     edges = [0, *(np.flatnonzero(np.diff(slices)) + 1).tolist(), len(counts)]
     for first, end in pairwise(edges):

@@ -86,7 +86,7 @@ class Samples:
     async def post(self, call: ApiRequest) -> None:
         """Reject new samples, because this API is read-only."""
         del call
-        raise not_built("Samples are not taken here: the Metric API takes measures.")
+        raise not_built("This API is read-only: send measures to the Metric API instead.")
 
     async def _rows(self, statement: sa.Select[Any]) -> list[Row]:
         async with self._service.database.read() as db:
@@ -148,7 +148,7 @@ class Samples:
             statement = statement.where(METRICS.c.name == call.variables["name"])
         meter_rows = await self._rows(statement)
         if len(meter_rows) > METERS_MAX:
-            raise bad_request(f"More than {METERS_MAX} meters fit: name a meter or a project.")
+            raise bad_request(f"More than {METERS_MAX} meters match: specify a meter or a project.")
         return {row["metric_id"]: row for row in meter_rows}
 
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:

@@ -67,7 +67,7 @@ async def statistics(points: Points, request: Any) -> list[tuple[int, int, Figur
 
 def _check(rows: int) -> None:
     if rows > ROWS_MAX:
-        message = f"More than {ROWS_MAX} periods: ask for a shorter time, or for longer ones."
+        message = f"More than {ROWS_MAX} periods: request a shorter time range or a longer period."
         raise Refused("TooMany", message)
 
 
@@ -77,7 +77,9 @@ async def _each(points: Points, query: Summed) -> AsyncIterator[tuple[int, Serie
         series = (await points.read([name], query.start_ns, query.stop_ns)).get(name, NOTHING)
         count += len(series.values)
         if count > POINTS_MAX:
-            raise Refused("TooMany", f"More than {POINTS_MAX} samples: ask for a shorter time.")
+            raise Refused(
+                "TooMany", f"More than {POINTS_MAX} samples: request a shorter time range."
+            )
         if len(series.values):
             yield group, series
         await asyncio.sleep(0)

@@ -94,5 +94,5 @@ def limit_of(call: ApiRequest) -> int:
     """Return the request's `limit`, or the default. An invalid limit raises a 400 fault."""
     limit = call.query.limit()
     if limit is not None and not 1 <= limit <= LIMIT_MAX:
-        raise invalid("limit", call.query.get("limit"), f"It should be 1 to {LIMIT_MAX}.")
+        raise invalid("limit", call.query.get("limit"), f"It should be between 1 and {LIMIT_MAX}.")
     return limit or LIMIT

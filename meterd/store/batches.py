@@ -60,7 +60,7 @@ class Label(NamedTuple):
         """Parse an object name, raising Corrupt if it is not a batch name."""
         plain = name.rpartition("/")[2]
         if not NAME.fullmatch(plain):
-            raise Corrupt("BadBatches", f"{name!r} is no name of a batch")
+            raise Corrupt("BadBatches", f"{name!r} is not a valid batch name")
         number, taken_us, short = plain.split("-")
         return cls(int(number, 16), int(taken_us, 16), short)
 
@@ -90,7 +90,7 @@ class RingBatches:
             await self._objects.make(room, None)
             await self.store(batch)
         except PreconditionFailed:
-            log.debug("a batch came again")
+            log.debug("received a duplicate batch")
 
     # -- Reading ----------------------------------------------------------------------------------
 
@@ -190,7 +190,9 @@ class RingBatches:
                         pass
                     await self.forget(quote(host, safe=""))
             except RingstackError as error:
-                log.warning("signed batches are not put in order now: %s", error.message)
+                log.warning(
+                    "compaction of signed batches failed and will be retried: %s", error.message
+                )
 
     async def join(self, room: str) -> bool:
         """Join new batches into one object. Return False if there are too few."""

@@ -177,7 +177,7 @@ class Index:
             raise Corrupt("BadBlock", f"the index of {name} is damaged")
         magic, metrics, chunks = TRAILER.unpack_from(body, len(body) - TRAILER.size)
         if magic != MAGIC:
-            raise Corrupt("BadBlock", f"{name} is no block, or one of a newer release")
+            raise Corrupt("BadBlock", f"{name} is not a block, or was written by a newer release")
         self.size = len(raw)
         self._raw = body
         self._count = metrics

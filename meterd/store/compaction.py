@@ -79,7 +79,7 @@ class Compactor:
                     tidied_s = loop.time()
                     await self.tidy()
             except RingstackError as error:
-                log.warning("points are not put in order now: %s", error.message)
+                log.warning("compaction of points failed and will be retried: %s", error.message)
                 await asyncio.sleep(LOOK_S)
 
     async def seal(self) -> bool:

@@ -64,7 +64,7 @@ def key_of(metric_id: str) -> bytes:
         Refused: "BadMetric" if the ID is not a lower-case UUID.
     """
     if not _ID.fullmatch(metric_id):
-        raise Refused("BadMetric", "the id of a metric is a UUID in lower case")
+        raise Refused("BadMetric", "a metric ID must be a lower-case UUID")
     return bytes.fromhex(metric_id.replace("-", ""))
 
 
@@ -89,13 +89,15 @@ def arrived_of(batch: Batch) -> list[Arrived]:
 
 def _arrived(key: bytes, incoming: Incoming) -> Arrived:
     if len(incoming.timestamps) != len(incoming.values):
-        raise Refused("BadPoints", "there is one value for each timestamp")
+        raise Refused("BadPoints", "there must be one value for each timestamp")
     if incoming.keep_s < 0:
-        raise Refused("BadPoints", "points cannot be kept for less than no time")
+        raise Refused("BadPoints", "the retention period cannot be negative")
     try:
         timestamps, values = array("q", incoming.timestamps), array("d", incoming.values)
     except (OverflowError, TypeError):
-        raise Refused("BadPoints", "timestamps are 64-bit integers, values are numbers") from None
+        raise Refused(
+            "BadPoints", "timestamps must be 64-bit integers and values must be numbers"
+        ) from None
     if END_NS in timestamps:
         raise Refused("BadPoints", "a timestamp is out of range")
     return Arrived(key, min(incoming.keep_s, KEEP_S_MAX), timestamps, values)
@@ -133,7 +135,9 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
     magic, forgotten, metrics, points, time_us, _ = HEADER.unpack_from(body)
     if magic != MAGIC:
         # Treating the entry as damaged would discard its points.
-        raise Unavailable("NewerEntry", f"{name} is of a newer release: install that again")
+        raise Unavailable(
+            "NewerEntry", f"{name} was written by a newer release: reinstall that release"
+        )
     columns = memoryview(zlib.decompress(body[HEADER.size :]))
     ends = (KEY_BYTES * (forgotten + metrics), METRIC_BYTES * metrics, POINT_BYTES * points)
     keys = [bytes(columns[at : at + KEY_BYTES]) for at in range(0, ends[0], KEY_BYTES)]

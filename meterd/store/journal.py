@@ -246,7 +246,7 @@ class Journal:
             try:
                 await self._objects.swap(ROOM, MANIFEST, manifests.encode(replacement), tag)
             except PreconditionFailed:
-                log.info("another process has changed the manifest of points")
+                log.info("another process changed the point store manifest")
             await self._refresh()
             return self._current.manifest == replacement
 
@@ -271,7 +271,7 @@ class Journal:
         try:
             await self._objects.add(ROOM, MANIFEST, manifests.encode(Manifest()), "state")
         except PreconditionFailed:
-            log.debug("another process was faster")
+            log.debug("another process created the manifest first")
         return await self._objects.find(ROOM, MANIFEST)
 
     def _take(self, current: Current) -> None:

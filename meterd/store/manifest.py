@@ -138,11 +138,11 @@ def decode(data: bytes | memoryview) -> Manifest:
     raw = bytes(data)
     body, end = raw[:-SUM_BYTES], raw[-SUM_BYTES:]
     if xxhash.xxh3_64_digest(body) != end:
-        raise Corrupt("BadManifest", "the manifest of points is damaged")
+        raise Corrupt("BadManifest", "the point store manifest is damaged")
     try:
         manifest = msgspec.msgpack.decode(body, type=Manifest)
     except msgspec.MsgspecError as error:
-        raise Corrupt("BadManifest", f"the manifest of points cannot be read: {error}") from None
+        raise Corrupt("BadManifest", f"the point store manifest cannot be read: {error}") from None
     if manifest.version != VERSION:
-        raise Corrupt("BadManifest", "the manifest of points is one of a newer release")
+        raise Corrupt("BadManifest", "the point store manifest was written by a newer release")
     return manifest

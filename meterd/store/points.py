@@ -56,7 +56,7 @@ class RingPoints:
         if not arrived:
             return
         if self.recent_points >= BEHIND_POINTS_MAX:
-            raise Unavailable("Behind", "more points arrive than can be stored")
+            raise Unavailable("Behind", "points are arriving faster than they can be stored")
         await self._journal.append((), arrived)
         if self.recent_points >= HEAD_POINTS_MAX:
             self.upkeep.woken.set()
@@ -189,9 +189,9 @@ def _check_size(references: Iterable[Reference]) -> None:
     if sum(reference.chunk.points for reference in references) > READ_POINTS_MAX:
         raise Refused(
             "TooManyPoints",
-            f"more than {READ_POINTS_MAX} points: ask for fewer metrics or a shorter time",
+            f"more than {READ_POINTS_MAX} points: request fewer metrics or a shorter time range",
         )
 
 
 def _too_busy() -> Unavailable:
-    return Unavailable("Busy", "points are being put in order, again and again")
+    return Unavailable("Busy", "the operation was repeatedly interrupted by compaction")

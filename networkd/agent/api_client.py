@@ -25,9 +25,9 @@ class Control:
     async def _call(self, method: str, path: str, body: object = None) -> Reply:
         reply = await self._api.call(method, path, body, timeout_s=WAIT_S + SLACK_S)
         if reply.status == 404:
-            raise NotFound("NoHost", "the Networking API does not know this host")
+            raise NotFound("NoHost", "this host is not registered with the Networking API")
         if reply.status >= 300:
-            raise Unavailable("Networking", f"the Networking API answers {reply.status}")
+            raise Unavailable("Networking", f"the Networking API returned {reply.status}")
         return reply
 
     async def wanted(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
@@ -43,7 +43,9 @@ class Control:
         try:
             return msgspec.json.decode(reply.body, type=HostState)
         except msgspec.MsgspecError as error:
-            raise Unavailable("Networking", f"the Networking API answers oddly: {error}") from None
+            raise Unavailable(
+                "Networking", f"the Networking API returned an invalid response: {error}"
+            ) from None
 
     async def report(self, report: HostReport) -> None:
         """Send the host's status report, raising Unavailable if the API fails."""

@@ -61,7 +61,7 @@ def index_of(kernel: Any, name: str) -> int:
     """Return the index of an interface, raising OSError if it does not exist."""
     indexes = kernel.link_lookup(ifname=name)
     if not indexes:
-        raise OSError(errno.ENODEV, f"there is no interface {name}")
+        raise OSError(errno.ENODEV, f"interface {name} does not exist")
     return int(indexes[0])
 
 
@@ -116,7 +116,7 @@ def add_link(space: str, link: Link) -> None:
         except NetlinkError as error:
             if link.kind == VXLAN and error.code in THERE:
                 message = (
-                    f"VXLAN {link.number} at port {link.port} is somebody else's on this machine"
+                    f"VXLAN {link.number} on port {link.port} is already in use on this machine"
                 )
                 raise OSError(errno.EEXIST, message) from None
             raise
@@ -174,7 +174,7 @@ def perform(step: Step, kernel: Any) -> None:
         NetlinkError: The kernel rejected the change.
     """
     del kernel
-    raise TypeError(f"{type(step).__name__} is no step of the kernel")
+    raise TypeError(f"{type(step).__name__} is not a kernel step")
 
 
 @perform.register

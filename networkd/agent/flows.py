@@ -140,7 +140,7 @@ class Flows:
                     await self._env.offload(partial(within, space, work))
             except OSError as error:
                 if path_of(space).exists():
-                    self._failed[space] = concerns, f"connections could not be ended: {error}"
+                    self._failed[space] = concerns, f"failed to terminate connections: {error}"
             else:
                 self._failed.pop(space, None)
                 done()

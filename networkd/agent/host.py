@@ -99,13 +99,11 @@ class Host:
             changed = await self._kernel.changed(self._settled)
             modified = await self._kernel.disturbed(self._settled.values())
         except RingstackError as error:
-            log.warning(
-                "it cannot be seen whether the rules are as they were made: %s", error.message
-            )
+            log.warning("failed to check the firewall rules for drift: %s", error.message)
             return True
         for name in modified:
             log.warning(
-                "%s is no longer as it was made: it is looked at again", name or "the machine"
+                "%s no longer matches the applied configuration: reconciling", name or "the machine"
             )
             self._settled.pop(name, None)
         # Guests starting and stopping also cause changes, so most of these need no repair.

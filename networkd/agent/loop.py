@@ -97,7 +97,7 @@ class Loop:
                 await asyncio.sleep(RETRY_S)
                 continue
             except RingstackError as error:
-                log.warning("no state of the networks: %s", error.message)
+                log.warning("failed to fetch the desired network state: %s", error.message)
                 await asyncio.sleep(delay_s * (1 + self._env.random()))
                 delay_s = min(delay_s * 2, RETRY_MAX_S)
                 continue
@@ -167,12 +167,12 @@ class Loop:
             await self._watch.ensure()
         except RingstackError as error:
             self.faults = {self._ground.host_space: error.message}
-            log.error("the networks could not be made: %s", error.message)
+            log.error("failed to configure the networks: %s", error.message)
             return
         # Keep the loop running, because the next state may succeed.
         except Exception as error:
             self.faults = {self._ground.host_space: f"{type(error).__name__}: {error}"}
-            log.exception("the networks could not be made")
+            log.exception("failed to configure the networks")
             return
         for key in sorted(self.faults.keys() - self._told.keys()):
             log.warning("%s: %s", key, self.faults[key])

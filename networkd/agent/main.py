@@ -48,7 +48,7 @@ async def serve(data: Path) -> None:
     last_message = ""
     while missing and not stop.is_set():
         if last_message != (last_message := "; ".join(missing)):
-            log.error("there are no networks on this machine: %s", last_message)
+            log.error("networking is unavailable on this machine: %s", last_message)
         await asyncio.wait([waiting], timeout=LOOK_AGAIN_S)
         missing = prerequisites.missing()
     if stop.is_set():

@@ -142,13 +142,13 @@ class Metadata:
     async def _handle(self, network: str, places: asyncio.Semaphore, request: Request) -> Response:
         port_id = self.owner(network, request.peer)
         if port_id is None:
-            return plain(404, "no server of this cloud has your address here")
+            return plain(404, "no server on this network matches the source address")
         if not safe_path(request.path):
-            return plain(404, "there is no such metadata")
+            return plain(404, "metadata not found")
         if request.method not in METHODS:
-            return plain(405, "metadata is read")
+            return plain(405, "method not allowed: metadata is read-only")
         if self._asking[port_id] >= AT_ONCE_PORT_MAX:
-            return plain(503, "too many questions at once; ask again")
+            return plain(503, "too many concurrent requests; try again")
         self._asking[port_id] += 1
         try:
             async with asyncio.timeout(READ_S):
@@ -156,10 +156,10 @@ class Metadata:
             async with places, self._free:
                 return await self._forward(port_id, request, body)
         except TimeoutError:
-            return plain(408, "the question took too long to come")
+            return plain(408, "the request took too long to arrive")
         except Unavailable as error:
-            log.warning("metadata of port %s: %s", port_id, error.message)
-            return plain(503, "the Compute API cannot be reached; ask again")
+            log.warning("metadata request for port %s failed: %s", port_id, error.message)
+            return plain(503, "the Compute API cannot be reached; try again")
         except Refused as error:
             return plain(413 if error.code == "EntityTooLarge" else 400, error.message)
         finally:
@@ -176,7 +176,7 @@ class Metadata:
         if reply.status in {401, 403} or reply.status >= 500:
             raise Unavailable("Metadata", f"status {reply.status}")
         if reply.status == 404:
-            return plain(404, "there is no such metadata")
+            return plain(404, "metadata not found")
         kind = reply.headers.get("content-type", "text/plain")
         if request.method == "HEAD":
             return Response(reply.status, [("Content-Type", kind)], length=len(reply.body))

@@ -43,7 +43,7 @@ def raise_neighbour_limits(settings: Path = NEIGHBOURS) -> str:
                 if path.exists() and int(path.read_text()) < minimum:
                     path.write_text(str(minimum))
     except OSError as error:
-        return f"the kernel's table of neighbours stays small: {error}"
+        return f"failed to raise the kernel's neighbour table limits: {error}"
     return ""
 
 
@@ -57,9 +57,9 @@ def missing() -> list[str]:
     if os.geteuid() != 0:
         problems.append("networks need root")
     elif not TUN.exists():
-        problems.append(f"{TUN} is not there: the kernel has no tap devices")
+        problems.append(f"{TUN} does not exist: the kernel does not support tap devices")
     elif not BRIDGE_FILTER.exists():
         problems.append(
-            "the kernel has no br_netfilter (modprobe br_netfilter): no security groups"
+            "br_netfilter is not loaded (modprobe br_netfilter): security groups are unavailable"
         )
     return problems

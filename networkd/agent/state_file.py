@@ -43,7 +43,7 @@ class Memory:
         self.kept, before = strange(completed, state), self.kept
         if self.kept.keys() - before.keys():
             unknown = ", ".join(sorted(completed.own - state.own))
-            log.warning("the API knows nothing of %s: they stay as they are", unknown)
+            log.warning("the desired state does not include %s: leaving them unchanged", unknown)
         self._has = local_part(completed)
         raw = msgspec.json.encode(self._has)
         if raw != self._raw:

@@ -102,7 +102,7 @@ class AddressGroups(Resource):
             raise malformed("The body must be an address group with its addresses.")
         addresses: list[str] = convert(item["addresses"], "addresses")
         if not addresses:
-            raise bad("No addresses are given.")
+            raise bad("No addresses were specified.")
         return addresses
 
     async def _change(
@@ -110,7 +110,7 @@ class AddressGroups(Resource):
     ) -> dict[str, Any]:
         check_revision(call, row)
         if len(addresses) > ADDRESSES_MAX:
-            raise bad(f"An address group has at most {ADDRESSES_MAX} addresses.")
+            raise bad(f"An address group can have at most {ADDRESSES_MAX} addresses.")
         await rows.update(db, self.table, row["id"], {"addresses": addresses})
         await touch(db, self.service, self.table, row["id"])
         return {"address_group": await self.answer(db, call, row["id"])}
@@ -128,7 +128,8 @@ class AddressGroups(Resource):
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
                 raise bad(
-                    f"Addresses {', '.join(duplicates)} already exist in the address group {row['id']}.",
+                    f"Addresses {', '.join(duplicates)} already exist in the address group "
+                    f"{row['id']}.",
                     "AddressesAlreadyExist",
                 )
             return await self._change(db, call, row, [*row["addresses"], *requested])

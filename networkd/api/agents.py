@@ -301,7 +301,7 @@ class Agents:
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
             if agent["host"] in await agent_scheduler.hosts_with_guests(db, name):
-                raise bad("Guests of the network are on this host, so it serves the network.")
+                raise bad("The agent cannot be removed: its host serves guests on this network.")
             table = agent_scheduler.GIVEN
             key = (table.c.network_id == name, table.c.host == agent["host"])
             if not await rows.delete(db, table, *key):

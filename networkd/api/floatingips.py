@@ -155,7 +155,7 @@ class FloatingIps(Resource):
             if values[attribute] is not None
         }
         if ":" in fixed_ip.get("ip_address", ""):
-            raise bad("A floating IP is an IPv4 address.")
+            raise bad("A floating IP must be an IPv4 address.")
         external_port, allocated_address = await floating_ips.outside_port(
             db, self.service, name, fixed_ip
         )
@@ -192,7 +192,8 @@ class FloatingIps(Resource):
             ):
                 raise absent("Port", port_id)
             raise bad(
-                f"Cannot process floating IP association with port {port_id}, since that is owned by a different project"
+                f"Cannot process floating IP association with port {port_id}, since that is "
+                "owned by a different project"
             )
         network_id = row["floating_network_id"]
         return await floating_ips.point(db, network_id, inner, text_, own=row["id"])
@@ -208,7 +209,8 @@ class FloatingIps(Resource):
             if association["port_id"] and forwards:
                 raise in_use(
                     "FipAssociated",
-                    f"Floating IP {row['id']} has forwarded ports, so it cannot be associated with a port.",
+                    f"Floating IP {row['id']} has forwarded ports, so it cannot be associated "
+                    "with a port.",
                 )
             if "port_id" in changes or changes.get("fixed_ip_address") is not None:
                 inside = await self._inside_of(db, context, row, association)
@@ -340,7 +342,8 @@ class Forwardings(Resource):
         if parent["port_id"] is not None:
             raise in_use(
                 "FipAssociated",
-                f"Floating IP {parent['id']} is associated with port {parent['port_id']}, so it cannot forward ports.",
+                f"Floating IP {parent['id']} is associated with port {parent['port_id']}, so "
+                "it cannot forward ports.",
             )
         row = {**self.new_row(values), "floatingip_id": parent["id"], **spans(values)}
         await self._settle(db, context, parent, row)
@@ -367,7 +370,8 @@ class Forwardings(Resource):
         ]
         if not four:
             raise bad(
-                f"Port {inner['id']} does not have the IPv4 address {requested_address or 'needed'}."
+                f"Port {inner['id']} does not have the IPv4 address "
+                f"{requested_address or 'needed'}."
             )
         row["internal_ip_address"] = four[0].address
         outside = parent["floating_network_id"]
@@ -380,11 +384,12 @@ class Forwardings(Resource):
             > SHIFTED_MAX
         ):
             raise bad(
-                f"At most {SHIFTED_MAX} ports of a floating IP are forwarded in ranges to other numbers than their own."
+                f"At most {SHIFTED_MAX} ports of a floating IP can be forwarded in ranges "
+                "with different internal port numbers."
             )
         alone = all(forwarding["id"] == row["id"] for forwarding in others)
         if not alone and parent["router_id"] not in {None, router_id}:
-            raise bad("All forwarded ports of a floating IP lie behind one router.")
+            raise bad("All port forwardings of a floating IP must use the same router.")
         for other in others:
             if other["id"] == row["id"] or other["protocol"] != row["protocol"]:
                 continue
@@ -392,13 +397,15 @@ class Forwardings(Resource):
                 other["external_first"] <= row["external_last"]
                 and row["external_first"] <= other["external_last"]
             ):
-                raise bad(f"Port forwarding {other['id']} has some of these outer ports already.")
+                raise bad(
+                    f"Port forwarding {other['id']} already uses some of these external ports."
+                )
             if other["internal_ip_address"] == four[0].address and (
                 other["internal_first"] <= row["internal_last"]
                 and row["internal_first"] <= other["internal_last"]
             ):
                 raise bad(
-                    f"Port forwarding {other['id']} leads to some of these inner ports already."
+                    f"Port forwarding {other['id']} already uses some of these internal ports."
                 )
         await ports.change_floating(
             db, {"router_id": router_id}, floating_ips.TABLE.c.id == parent["id"]
@@ -413,7 +420,8 @@ class Forwardings(Resource):
         ):
             raise in_use(
                 "PortHasBindingFloatingIP",
-                f"Cannot create port forwarding to port {port_id}: a floating IP points at {address_}.",
+                f"Cannot create port forwarding to port {port_id}: a floating IP is "
+                f"associated with {address_}.",
             )
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
@@ -470,5 +478,5 @@ def spans(values: Row) -> dict[str, int]:
     try:
         Forwarding("", "", "", outer, "", inner_ports).check()
     except ValueError as error:
-        raise bad(f"Ports cannot be forwarded so: {error}.") from None
+        raise bad(f"Invalid port forwarding: {error}.") from None
     return bounds

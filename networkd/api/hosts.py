@@ -57,9 +57,9 @@ class Hosts:
         call.allow()
         name = call.variables["host"]
         if not NAME.fullmatch(name):
-            raise bad("That is not the name of a host.")
+            raise bad("Invalid value for the name of the host.")
         if not call.identity.speaks_for(name):
-            raise forbidden("A host speaks for itself alone.")
+            raise forbidden("A host can only act on its own behalf.")
         return name
 
     async def state(self, call: ApiRequest) -> ApiResponse:
@@ -73,7 +73,7 @@ class Hosts:
         try:
             left_s = min(max(float(call.query.get("wait_s") or 0), 0.0), WAIT_S_MAX)
         except ValueError:
-            raise bad("wait_s is a number of seconds.") from None
+            raise bad("wait_s must be a number of seconds.") from None
         changes, loop = self._service.changes, asyncio.get_running_loop()
         # If several processes may share the database, each must poll to notice the others' changes.
         alone = self._service.database.sqlite
@@ -126,7 +126,7 @@ class Hosts:
         try:
             host_report = msgspec.convert(call.body, HostReport)
         except msgspec.ValidationError as error:
-            raise malformed(f"That is no report: {error}") from None
+            raise malformed(f"Invalid host report: {error}") from None
         service = self._service
         async with self._hearing[name]:  # Process each host's reports in order.
             async with service.database.read() as db:

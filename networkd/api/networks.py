@@ -236,7 +236,8 @@ class Networks(Resource):
         if await rows.count(db, table, *foreign):
             raise in_use(
                 "InvalidSharedSetting",
-                f"Unable to reconfigure sharing settings for network {row['name']}. Multiple projects are using it.",
+                f"Unable to reconfigure sharing settings for network {row['name']}. Multiple "
+                "projects are using it.",
             )
 
     async def _check_inner(self, db: Connection, row: Row) -> None:
@@ -247,8 +248,8 @@ class Networks(Resource):
         ):
             raise in_use(
                 "ExternalNetworkInUse",
-                f"External network {row['id']} cannot be updated to be made non-external, since it has existing"
-                " gateway ports or floating IPs.",
+                f"External network {row['id']} cannot be updated to be made non-external, "
+                "since it has existing gateway ports or floating IPs.",
             )
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:

@@ -48,7 +48,7 @@ class Quotas:
         if name in {"tenant", "project"}:
             name = call.identity.project_id
         if not PROJECT.fullmatch(name):
-            raise bad("That is not the id of a project.")
+            raise bad("Invalid project ID.")
         if reads and name == call.identity.project_id:
             call.allowed = True
         else:
@@ -129,8 +129,8 @@ class Quotas:
         for resource, limit in limits.items():
             if 0 <= limit < used[resource]:
                 raise bad(
-                    f"Quota limit {limit} for {resource} must be greater than or equal to already used"
-                    f" {used[resource]}.",
+                    f"Quota limit {limit} for {resource} must be greater than or equal to "
+                    f"already used {used[resource]}.",
                     "InvalidQuotaValue",
                 )
 

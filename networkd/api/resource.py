@@ -344,7 +344,7 @@ class Resource:
         if not isinstance(items, list) or not items:
             raise malformed("Resources required")
         if len(items) > BULK_MAX:
-            raise bad(f"At most {BULK_MAX} can be made at once.")
+            raise bad(f"At most {BULK_MAX} resources can be created in one request.")
         requests = [self._asked(call, item) for item in items]
         async with self.service.database.write() as db:
             names = await self.make(db, call, requests)
@@ -442,7 +442,7 @@ class Resource:
 
 def _object(value: Any, where: str) -> None:
     del where
-    assert isinstance(value, dict), "bodies are objects"
+    assert isinstance(value, dict), "the body must be an object"
 
 
 def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
@@ -457,19 +457,19 @@ def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
     caller_project = context.identity.project_id
     if not specified:
         if not caller_project:
-            raise malformed("Running without a project: project_id must be specified.")
+            raise malformed("The token is not project-scoped: project_id must be specified.")
         return caller_project
     if len(specified) > 1 and specified[0] != specified[1]:
         raise bad("'project_id' and 'tenant_id' do not match.", "HTTPBadRequest")
     project_id = specified[0]
     if not isinstance(project_id, str) or not PROJECT.fullmatch(project_id):
-        raise malformed("Invalid input for project_id: it is not the id of a project.")
+        raise malformed("Invalid input for project_id: not a valid project ID.")
     if project_id != caller_project and not (
         context.is_allowed("context_is_admin") or context.is_allowed("service_api")
     ):
         raise malformed(
-            "Specifying 'project_id' or 'tenant_id' other than the authenticated project in request"
-            " requires admin privileges"
+            "Specifying 'project_id' or 'tenant_id' other than the authenticated project in "
+            "request requires admin privileges"
         )
     return project_id
 

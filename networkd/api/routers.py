@@ -220,7 +220,8 @@ class Routers(Resource):
             "context_is_admin"
         ):
             raise bad(
-                f"Cannot add interface to router because {description} is not owned by project making the request"
+                f"Cannot add interface to router because {description} is not owned by "
+                "project making the request"
             )
 
     async def _subnet(self, db: Connection, context: RequestContext, name: str) -> Row:
@@ -279,7 +280,8 @@ class Routers(Resource):
                 if subnet_id and subnet_id not in subnet_ids:
                     if port_id:
                         raise bad(
-                            f"Subnet on port {port_id} does not match the requested subnet {subnet_id}.",
+                            f"Subnet on port {port_id} does not match the requested subnet "
+                            f"{subnet_id}.",
                             "SubnetMismatchForPort",
                         )
                     continue

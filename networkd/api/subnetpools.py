@@ -137,7 +137,8 @@ class SubnetPools(Resource):
         )
         if await rows.count(db, table, *others):
             raise bad(
-                f"A default subnetpool for this IP family has already been set: IPv{row['ip_version']}"
+                "A default subnetpool for this IP family has already been set: "
+                f"IPv{row['ip_version']}"
             )
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
@@ -156,7 +157,7 @@ class SubnetPools(Resource):
         lost = outside(row["prefixes"], columns["prefixes"])
         if lost is not None:
             raise bad(
-                f"Illegal update to prefixes: {lost} would be left out.",
+                f"Illegal update to prefixes: {lost} would no longer be included.",
                 "IllegalSubnetPoolPrefixUpdate",
             )
         if changes.get("is_default"):
@@ -168,14 +169,15 @@ class SubnetPools(Resource):
         if await subnets.nets_of(db, row["id"]):
             raise in_use(
                 "SubnetPoolInUse",
-                f"Unable to complete operation on subnet pool {row['id']}. Subnet pool has existing allocations.",
+                f"Unable to complete operation on subnet pool {row['id']}. Subnet pool has "
+                "existing allocations.",
             )
         await super().delete(db, context, row)
 
     def _given(self, call: ApiRequest) -> list[str]:
         body = call.body.get("subnetpool", call.body)
         if not isinstance(body, dict) or set(body) != {"prefixes"}:
-            raise malformed("The body must hold prefixes.")
+            raise malformed("The request body must contain only prefixes.")
         prefixes: list[str] = PREFIXES(body["prefixes"], "prefixes")
         return prefixes
 
@@ -207,7 +209,7 @@ class SubnetPools(Resource):
             lost = outside([subnet["cidr"] for subnet in allocated], rest)
             if lost is not None:
                 raise bad(
-                    f"Illegal update to prefixes: subnet {lost} was cut from them.",
+                    f"Illegal update to prefixes: subnet {lost} is allocated from them.",
                     "IllegalSubnetPoolPrefixUpdate",
                 )
             return await self._change(db, row, rest)

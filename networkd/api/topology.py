@@ -52,7 +52,7 @@ class Topology:
         if name in {"null", "None", "none"}:
             name = call.identity.project_id
         if not name or not PROJECT.fullmatch(name):
-            raise bad("That is not the id of a project.")
+            raise bad("Invalid project ID.")
         call.allow(of={"project_id": name, "tenant_id": name})
         return name
 

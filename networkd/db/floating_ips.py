@@ -99,8 +99,8 @@ async def point(
             raise bad(f"Port {inner['id']} does not have fixed ip {address}")
     elif len(ipv4_addresses) > 1:
         raise bad(
-            f"Port {inner['id']} has multiple fixed IPv4 addresses.  Must provide a specific IPv4 address"
-            " when assigning a floating IP"
+            f"Port {inner['id']} has multiple fixed IPv4 addresses.  Must provide a specific "
+            "IPv4 address when assigning a floating IP"
         )
     else:
         chosen = ipv4_addresses[0]
@@ -115,8 +115,9 @@ async def point(
     if association_count:
         raise in_use(
             "FloatingIPPortAlreadyAssociated",
-            f"Cannot associate floating IP with port {inner['id']} using fixed IP {chosen.address}, as that"
-            f" fixed IP already has a floating IP on external network {network_id}.",
+            f"Cannot associate floating IP with port {inner['id']} using fixed IP "
+            f"{chosen.address}, as that fixed IP already has a floating IP on external "
+            f"network {network_id}.",
         )
     forwarded = await rows.count(
         db,
@@ -126,7 +127,7 @@ async def point(
     )
     if forwarded:
         raise bad(
-            f"Ports are forwarded to {chosen.address} of port {inner['id']}.",
+            f"Address {chosen.address} of port {inner['id']} is already used by a port forwarding.",
             "PortHasPortForwarding",
         )
     router_id = await router_between(db, network_id, inner["id"], chosen)
@@ -156,8 +157,8 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: C
         raise NetworkFault(
             404,
             "ExternalGatewayForFloatingIPNotFound",
-            f"External network {network_id} is not reachable from subnet {inner.subnet_id}.  Therefore, cannot"
-            f" associate Port {port_id} with a Floating IP.",
+            f"External network {network_id} is not reachable from subnet {inner.subnet_id}.  "
+            f"Therefore, cannot associate Port {port_id} with a Floating IP.",
         )
     subnet = (await routers.subnet_rows(db, {inner.subnet_id}))[inner.subnet_id]
     first = next(

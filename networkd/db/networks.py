@@ -62,7 +62,7 @@ async def free_numbers(db: Connection, count: int) -> list[int]:
     numbers = list(itertools.islice(free, count))
     if len(numbers) < count:
         raise NetworkFault(
-            503, "NoNetworkAvailable", "Unable to create the network. No tunnel number is left."
+            503, "NoNetworkAvailable", "Unable to create the network. No tunnel ID is available."
         )
     return numbers
 
@@ -109,6 +109,6 @@ async def check_unused(db: Connection, network_id: str) -> None:
     if port_ids:
         raise in_use(
             "NetworkInUse",
-            f"Unable to complete operation on network {network_id}. There are one or more ports still in use"
-            f" on the network, id for these ports is {', '.join(port_ids)}.",
+            f"Unable to complete operation on network {network_id}. There are one or more "
+            f"ports still in use on the network, id for these ports is {', '.join(port_ids)}.",
         )

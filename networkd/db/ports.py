@@ -208,7 +208,8 @@ async def macs_for(
             elif requested[at]:
                 raise in_use(
                     "MacAddressInUse",
-                    f"Unable to complete operation for network {network_id}. The mac address {mac} is in use.",
+                    f"Unable to complete operation for network {network_id}. The mac address "
+                    f"{mac} is in use.",
                 )
         if all(assigned.values()):
             return list(assigned.values())

@@ -88,8 +88,8 @@ async def check_overlap(
                 nets = [ipaddress.ip_network(attached["cidr"])]
                 if leg.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
                     raise bad(
-                        f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr {attached['cidr']}"
-                        f" of subnet {attached['id']}."
+                        f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr "
+                        f"{attached['cidr']} of subnet {attached['id']}."
                     )
 
 
@@ -189,8 +189,8 @@ async def clear_gateway(db: Connection, row: Row) -> None:
     if needed:
         raise in_use(
             "RouterExternalGatewayInUseByFloatingIp",
-            f"Gateway cannot be updated for router {row['id']}, since a gateway to external network {outside}"
-            " is required by one or more floating IPs.",
+            f"Gateway cannot be updated for router {row['id']}, since a gateway to external "
+            f"network {outside} is required by one or more floating IPs.",
         )
     columns: Row = {"gateway_port_id": None, "gateway_network_id": None, "enable_snat": True}
     await rows.update(db, TABLE, row["id"], columns)
@@ -237,8 +237,9 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
     if port_row["device_id"] or port_row["device_owner"]:
         raise in_use(
             "PortInUse",
-            f"Unable to complete operation on port {port_row['id']} for network {port_row['network_id']}."
-            f" Port already has an attached device {port_row['device_id']}.",
+            f"Unable to complete operation on port {port_row['id']} for network "
+            f"{port_row['network_id']}. Port already has an attached device "
+            f"{port_row['device_id']}.",
         )
     choices = (await ports.addresses_of(db, [port_row["id"]])).get(port_row["id"], [])
     subnets = await subnet_rows(db, {choice.subnet_id for choice in choices})
@@ -288,8 +289,8 @@ async def check_removable(
         if any(ipaddress.ip_address(route["nexthop"]) in net for net in nets):
             raise in_use(
                 "RouterInterfaceInUseByRoute",
-                f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot be deleted, as it"
-                " is required by one or more routes.",
+                f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot "
+                "be deleted, as it is required by one or more routes.",
             )
     inner = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
     fixed = [
@@ -299,8 +300,8 @@ async def check_removable(
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
         raise in_use(
             "RouterInterfaceInUseByFloatingIP",
-            f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot be deleted, as it is"
-            " required by one or more floating IPs.",
+            f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot be "
+            "deleted, as it is required by one or more floating IPs.",
         )
 
 
@@ -321,7 +322,8 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
     """Raise a 400 fault if a next hop is unreachable or is the router's own address."""
     if len(routes) > ROUTES_MAX:
         raise bad(
-            f"Unable to complete operation for {row['id']}. The number of routes exceeds the maximum {ROUTES_MAX}.",
+            f"Unable to complete operation for {row['id']}. The number of routes exceeds the "
+            f"maximum {ROUTES_MAX}.",
             "RoutesExhausted",
         )
     interfaces = await legs(db, row["id"])
@@ -330,7 +332,9 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
     for route in routes:
         hop = ipaddress.ip_address(route["nexthop"])
         if ipaddress.ip_network(route["destination"]).version != hop.version:
-            raise _invalid_route(route, "the destination and the nexthop are of different versions")
+            raise _invalid_route(
+                route, "the destination and the nexthop have different IP versions"
+            )
         if not any(hop in net for net in nets):
             raise _invalid_route(route, "the nexthop is not connected with router")
         if str(hop) in router_addresses:

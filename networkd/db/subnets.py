@@ -89,13 +89,13 @@ def check_modes(values: Mapping[str, Any], net: Net) -> None:
         )
     if advertised is not None and mode is not None and advertised != mode:
         raise invalid(
-            f"ipv6_ra_mode set to '{advertised}' with ipv6_address_mode set to '{mode}' is not valid. If both"
-            " attributes are set, they must be the same value"
+            f"ipv6_ra_mode set to '{advertised}' with ipv6_address_mode set to '{mode}' is "
+            "not valid. If both attributes are set, they must be the same value"
         )
     if net.prefixlen != SLAAC_PREFIX and AUTOMATIC_MODES & {advertised, mode}:
         raise invalid(
-            f"Invalid CIDR {net} for IPv6 address mode. OpenStack uses the EUI-64 address format, which"
-            " requires the prefix to be /64"
+            f"Invalid CIDR {net} for IPv6 address mode. OpenStack uses the EUI-64 address "
+            "format, which requires the prefix to be /64"
         )
 
 
@@ -104,7 +104,7 @@ def check_gateway(net: Net, gateway: str | None) -> None:
     if gateway is None:
         return
     if ipaddress.ip_address(gateway).version != net.version:
-        raise invalid(f"gateway_ip {gateway} is not of the version of {net}")
+        raise invalid(f"gateway_ip {gateway} does not match the IP version of {net}")
     if ipaddress.ip_address(gateway) in net and not is_host(net, number(gateway)):
         raise invalid(f"Gateway is not valid on subnet {net}: {gateway}")
 
@@ -113,24 +113,26 @@ def check_names(net: Net, values: Mapping[str, Any]) -> None:
     """Raise a 400 fault if name servers or routes are too many or of the wrong version."""
     if len(values.get("dns_nameservers", ())) > NAMESERVERS_MAX:
         raise bad(
-            f"Unable to complete operation. The number of DNS nameservers exceeds the limit {NAMESERVERS_MAX}.",
+            "Unable to complete operation. The number of DNS nameservers exceeds the limit "
+            f"{NAMESERVERS_MAX}.",
             "DNSNameServersExhausted",
         )
     if len(values.get("host_routes", ())) > ROUTES_MAX:
         raise bad(
-            f"Unable to complete operation. The number of host routes exceeds the limit {ROUTES_MAX}.",
+            "Unable to complete operation. The number of host routes exceeds the limit "
+            f"{ROUTES_MAX}.",
             "HostRoutesExhausted",
         )
     for text in values.get("dns_nameservers", ()):
         if ipaddress.ip_address(text).version != net.version:
-            raise invalid(f"name server {text} is not of the version of {net}")
+            raise invalid(f"name server {text} does not match the IP version of {net}")
     for route in values.get("host_routes", ()):
         versions = {
             ipaddress.ip_network(route["destination"]).version,
             ipaddress.ip_address(route["nexthop"]).version,
         }
         if versions != {net.version}:
-            raise invalid(f"host route {route} is not of the version of {net}")
+            raise invalid(f"host route {route} does not match the IP version of {net}")
 
 
 async def check_alone(db: Connection, network_id: str, net: Net) -> None:
@@ -138,7 +140,8 @@ async def check_alone(db: Connection, network_id: str, net: Net) -> None:
     others = [ipaddress.ip_network(row["cidr"]) for row in await ports.subnets_of(db, network_id)]
     if overlap(net, others) is not None:
         raise invalid(
-            f"Requested subnet with cidr: {net} for network: {network_id} overlaps with another subnet"
+            f"Requested subnet with cidr: {net} for network: {network_id} overlaps with "
+            "another subnet"
         )
 
 
@@ -154,8 +157,8 @@ async def check_unused(db: Connection, row: Row) -> None:
     if (await db.execute(statement.limit(1))).first() is not None:
         raise in_use(
             "SubnetInUse",
-            f"Unable to complete operation on subnet {row['id']}: One or more ports have an IP allocation"
-            " from this subnet.",
+            f"Unable to complete operation on subnet {row['id']}: One or more ports have an "
+            "IP allocation from this subnet.",
         )
 
 
@@ -175,7 +178,8 @@ async def check_gateway_free(db: Connection, row: Row) -> None:
     if port_id is not None:
         raise in_use(
             "GatewayIpInUse",
-            f"Current gateway ip {row['gateway_ip']} already in use by port {port_id}. Unable to update.",
+            f"Current gateway ip {row['gateway_ip']} already in use by port {port_id}. Unable "
+            "to update.",
         )
 
 
@@ -284,14 +288,14 @@ def check_length(pool: Mapping[str, Any], length: int) -> None:
     """Raise a 400 fault if a prefix length is outside a pool's bounds."""
     if length < pool["min_prefixlen"]:
         raise bad(
-            f"Unable to allocate subnet with prefix length {length}, minimum allowed prefix is"
-            f" {pool['min_prefixlen']}.",
+            f"Unable to allocate subnet with prefix length {length}, minimum allowed prefix "
+            f"is {pool['min_prefixlen']}.",
             "MinPrefixSubnetAllocationError",
         )
     if length > pool["max_prefixlen"]:
         raise bad(
-            f"Unable to allocate subnet with prefix length {length}, maximum allowed prefix is"
-            f" {pool['max_prefixlen']}.",
+            f"Unable to allocate subnet with prefix length {length}, maximum allowed prefix "
+            f"is {pool['max_prefixlen']}.",
             "MaxPrefixSubnetAllocationError",
         )
 
@@ -327,7 +331,7 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
             are invalid.
     """
     if len(pool["prefixes"]) > PREFIXES_MAX:
-        raise bad(f"A subnet pool has at most {PREFIXES_MAX} prefixes.")
+        raise bad(f"A subnet pool can have at most {PREFIXES_MAX} prefixes.")
     nets = [ipaddress.ip_network(prefix) for prefix in pool["prefixes"]]
     if not nets:
         raise bad("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
@@ -336,7 +340,8 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
     least, most, usual = (pool[f"{name}_prefixlen"] for name in ("min", "max", "default"))
     if not 0 <= least <= usual <= most <= nets[0].max_prefixlen:
         raise bad(
-            f"Illegal prefix bounds: min_prefixlen={least}, default_prefixlen={usual}, max_prefixlen={most}.",
+            f"Illegal prefix bounds: min_prefixlen={least}, default_prefixlen={usual}, "
+            f"max_prefixlen={most}.",
             "IllegalSubnetPoolPrefixBounds",
         )
     return compacted(str(net) for net in nets)

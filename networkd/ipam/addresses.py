@@ -156,8 +156,9 @@ def check_pools(
         if after[0] <= before[1]:
             raise in_use(
                 "OverlappingAllocationPools",
-                f"Found overlapping allocation pools: {written(before[0], net)}-{written(before[1], net)}"
-                f" {written(after[0], net)}-{written(after[1], net)} for subnet {net}.",
+                "Found overlapping allocation pools: "
+                f"{written(before[0], net)}-{written(before[1], net)} "
+                f"{written(after[0], net)}-{written(after[1], net)} for subnet {net}.",
             )
     return [{"start": written(low, net), "end": written(high, net)} for low, high in ranges]
 
@@ -284,15 +285,16 @@ def _requested(
         target_space = next((space for space in spaces if space.id == item["subnet_id"]), None)
         if target_space is None:
             raise invalid(
-                f"Failed to create port on network {request.network_id}, because fixed_ips included"
-                f" invalid subnet {item['subnet_id']}."
+                f"Failed to create port on network {request.network_id}, because fixed_ips "
+                f"included invalid subnet {item['subnet_id']}."
             )
     elif text is not None:
         address = ipaddress.ip_address(text)
         target_space = next((space for space in spaces if address in space.net), None)
         if target_space is None:
             raise bad(
-                f"IP address {text} is not a valid IP for any of the subnets on the specified network.",
+                f"IP address {text} is not a valid IP for any of the subnets on the specified "
+                "network.",
                 "InvalidIpForNetwork",
             )
     else:
@@ -315,8 +317,8 @@ def _explicit(
     is_eui64 = int(address) == eui64(space.net, request.mac)
     if space.automatic and request.owner not in ROUTER_OWNERS and not is_eui64:
         raise invalid(
-            f"IPv6 address {text} can not be directly assigned to a port on subnet {space.id} since the"
-            " subnet is configured for automatic addresses."
+            f"IPv6 address {text} can not be directly assigned to a port on subnet {space.id} "
+            "since the subnet is configured for automatic addresses."
         )
     return _take(space, used, int(address), request)
 
@@ -326,7 +328,8 @@ def _take(space: Space, used: dict[str, set[int]], value: int, request: AddressR
     if value in used[space.id]:
         raise in_use(
             "IpAddressInUse",
-            f"Unable to complete operation for network {request.network_id}. The IP address {text} is in use.",
+            f"Unable to complete operation for network {request.network_id}. The IP address "
+            f"{text} is in use.",
         )
     used[space.id].add(value)
     return Choice(space.id, text)

@@ -46,7 +46,7 @@ def parts_of(text: str) -> dict[str, Part]:
         start, brace, rest = line.partition("{")
         kind, _, name = start.strip().partition(" ")
         if not brace or kind not in {"chain", "set", "map"} or name in parts:
-            raise ValueError(f"{line[:80]!r} begins no part of a table")
+            raise ValueError(f"{line[:80]!r} does not start a chain, set or map")
         if kind == "chain":
             parts[name] = _chain(name, rest.strip(), lines)
         else:
@@ -66,13 +66,13 @@ def _chain(name: str, first: str, lines: Iterator[str]) -> Part:
                 break
             rules.append(line)
         else:
-            raise ValueError(f"chain {name} has no end")
+            raise ValueError(f"chain {name} is not terminated")
     return Part("chain", name, head, tuple(rule for rule in rules if rule))
 
 
 def _parse_set(kind: str, name: str, rest: str) -> Part:
     if not rest.endswith("}"):
-        raise ValueError(f"{kind} {name} has no end")
+        raise ValueError(f"{kind} {name} is not terminated")
     rest = rest[:-1].strip()
     inside = KEPT.fullmatch(rest)
     if inside is None:

@@ -132,7 +132,8 @@ def clashes(desired: Space, observed: ObservedNamespace) -> dict[tuple[str, str]
                     network.overlaps(ip_interface(two).network) for two in near
                 ):
                     conflicts[link, address] = (
-                        f"{address} is left out: {other} of this machine is in that network"
+                        f"{address} is skipped: interface {other} on this machine is already "
+                        "in that network"
                     )
     return conflicts
 

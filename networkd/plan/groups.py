@@ -55,7 +55,7 @@ ALWAYS = {
 
 def _bounded(value: int, most: int) -> int:
     if not 0 <= value <= most:
-        raise ValueError(f"{value} is not within 0 and {most}")
+        raise ValueError(f"{value} is not between 0 and {most}")
     return value
 
 
@@ -67,7 +67,7 @@ def _ports(rule: Rule) -> str:
     first = _bounded(0 if low is None else low, 65_535)
     last = _bounded(65_535 if high is None else high, 65_535)
     if first > last:
-        raise ValueError(f"{first} to {last} is no range")
+        raise ValueError(f"{first} to {last} is not a valid range")
     return f"{first}-{last} " if first < last else f"{first} "
 
 
@@ -124,7 +124,7 @@ def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | 
     """
     version = VERSIONS.get(rule.ethertype)
     if version is None:
-        raise ValueError(f"{rule.ethertype[:80]!r} is no ethertype")
+        raise ValueError(f"{rule.ethertype[:80]!r} is not a valid ethertype")
     text = f"meta nfproto ipv{version} "
     far = f"{where}{'ip' if version == 4 else 'ip6'} {FAR[rule.direction]} "
     if rule.remote_group:
@@ -247,8 +247,8 @@ def _sets(rules: Iterable[Rule], members: Mapping[str, Iterable[str]]) -> list[s
             if networks:
                 content = ", ".join(networks)
                 lines.append(
-                    f"set {members_set(group_id, version)} "
-                    f"{{ type {kind}; flags interval; elements = {{ {content} }}; }}"
+                    f"set {members_set(group_id, version)} {{ type {kind}; flags interval; "
+                    f"elements = {{ {content} }}; }}"
                 )
     return lines
 

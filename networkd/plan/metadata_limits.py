@@ -13,7 +13,10 @@ def lines(*more: str) -> list[str]:
     return [
         "set askers { type ipv4_addr; size 65535; flags dynamic; }",
         "chain answering { type filter hook input priority 0; policy accept;",
-        f"tcp dport 80 ct state new add @askers {{ ip saddr ct count over {CONNECTIONS_MAX} }} drop",
+        (
+            f"tcp dport 80 ct state new add @askers {{ ip saddr ct count over {CONNECTIONS_MAX} "
+            "} drop"
+        ),
         *more,
         "}",
     ]

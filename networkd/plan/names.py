@@ -88,7 +88,7 @@ def numbered(ids: Iterable[str]) -> dict[str, int]:
     """
     sorted_ids = sorted(set(ids))
     if len(sorted_ids) > NUMBERS // 2:
-        raise ValueError(f"{len(sorted_ids)} are more than one host can have")
+        raise ValueError(f"{len(sorted_ids)} IDs are more than one host can have")
     used: set[int] = set()
     number_by_id: dict[str, int] = {}
     for identity in sorted_ids:

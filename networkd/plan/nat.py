@@ -23,7 +23,7 @@ METADATA = "169.254.169.254"
 def forwarding_rule(forwarding: Forwarding) -> str:
     """Return the DNAT rule of a port forwarding, raising ValueError if it is invalid."""
     if forwarding.protocol not in {"tcp", "udp", "sctp", "dccp"}:
-        raise ValueError(f"{forwarding.protocol[:80]!r} is no protocol of port forwarding")
+        raise ValueError(f"{forwarding.protocol[:80]!r} is not a valid port forwarding protocol")
     forwarding.check()
     outside, inside = values.address(forwarding.outside), values.address(forwarding.inside)
     (low, high), first = forwarding.outside_ports, forwarding.inside_ports[0]
@@ -41,7 +41,9 @@ def pair(floating_ip: FloatingAddress) -> tuple[str, str]:
     """Return a floating IP's external and internal IPv4 address, or raise ValueError."""
     addresses = values.address(floating_ip.outside), values.address(floating_ip.inside)
     if any(values.version(address) != 4 for address in addresses):
-        raise ValueError(f"{floating_ip.outside} and {floating_ip.inside} are not both of IPv4")
+        raise ValueError(
+            f"{floating_ip.outside} and {floating_ip.inside} are not both IPv4 addresses"
+        )
     return addresses
 
 
@@ -108,8 +110,8 @@ def _passing(router: Router, gateway: str) -> list[str]:
     if gateway and router.translate:
         lines.append(f'oifname "{gateway}" meta nfproto ipv4 ct state invalid drop')
         lines.append(
-            f'iifname "{gateway}" meta nfproto ipv4 ct state new ct status ! dnat '
-            f'oifname != "{gateway}" drop'
+            f'iifname "{gateway}" meta nfproto ipv4 ct state new ct status ! dnat oifname != '
+            f'"{gateway}" drop'
         )
     return [*lines, "}"]
 

@@ -41,7 +41,7 @@ HOST_SETTINGS = {
 def mtu(network: Network) -> int:
     """Return the network's MTU, raising ValueError if it is out of range."""
     if not 68 <= network.mtu <= 65_535:
-        raise ValueError(f"{network.mtu} is no MTU")
+        raise ValueError(f"{network.mtu} is not a valid MTU")
     return network.mtu
 
 

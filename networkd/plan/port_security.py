@@ -131,7 +131,10 @@ def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     for mac, networks in allowed.items():
         local = values.link_local(mac) + "/128"
         lines += [
-            f"ether saddr {mac} icmpv6 type nd-neighbor-advert {neighbour_target(prefix)}goto n_{number}"
+            (
+                f"ether saddr {mac} icmpv6 type nd-neighbor-advert {neighbour_target(prefix)}goto "
+                f"n_{number}"
+            )
             for prefix in values.collapsed([*networks, local], 6)
         ]
     lines.append("icmpv6 type nd-neighbor-advert drop")
@@ -176,7 +179,10 @@ def unguarded(number: int, port: Port) -> tuple[str, ...]:
         ValueError: An address is invalid.
     """
     return (
-        f"set k_{number} {{ type ether_addr; size {MACS_MAX}; flags dynamic,timeout; timeout {MACS_S}s; }}",
+        (
+            f"set k_{number} {{ type ether_addr; size {MACS_MAX}; flags dynamic,timeout; timeout "
+            f"{MACS_S}s; }}"
+        ),
         f"chain u_{number} {{",
         _asking(port),
         f"meta mark set {number << 16:#010x} update @k_{number} {{ ether saddr }} accept",

@@ -87,7 +87,10 @@ def _near(address: str, router_port: RouterPort) -> bool:
 def check(route: Route) -> None:
     """Raise ValueError if a route is malformed or mixes IP versions."""
     if values.version(values.cidr(route.destination)) != values.version(route.nexthop):
-        raise ValueError(f"{route.destination} is not reached by {route.nexthop}")
+        raise ValueError(
+            f"destination {route.destination} and next hop {route.nexthop} have different IP "
+            "versions"
+        )
 
 
 def _extra(router: Router) -> dict[str, list[Path]]:

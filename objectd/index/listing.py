@@ -82,7 +82,7 @@ class Pager:
                 truncated = True
                 break
             if not rows.sound(value):
-                raise Corrupt(BAD_ROW, "a row of the index does not verify")
+                raise Corrupt(BAD_ROW, "an index row failed verification")
             ballot, flags = value[:16], value[16]
             summary = b"" if witness else rows.peek_summary(value)
             size += len(name) + len(witness) + len(summary) + ROW_BYTES

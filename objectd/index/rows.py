@@ -228,7 +228,7 @@ def sound(value: bytes) -> bool:
 def without_sum(value: bytes) -> bytes:
     """Verify and strip a value's checksum, raising Corrupt(BAD_ROW) on a mismatch."""
     if not sound(value):
-        raise Corrupt(BAD_ROW, "a row of the index does not verify")
+        raise Corrupt(BAD_ROW, "an index row failed verification")
     return value[:-ROW_SUM_BYTES]
 
 

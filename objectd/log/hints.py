@@ -117,7 +117,7 @@ class HintWriter:
         for scanned in itertools.islice(self._scan, BATCH_RECORDS):
             position, header = scanned.place, scanned.header
             if not scanned.intact:
-                raise Corrupt("DamagedLog", "it is damaged and is read itself")
+                raise Corrupt("DamagedLog", "the segment is damaged and will be scanned directly")
             prefix_bytes = position.length - header.body_bytes
             prefix = self._log.read_record(position._replace(length=prefix_bytes))
             front = self._front(scanned)

@@ -222,7 +222,7 @@ def decode_header(data: bytes | memoryview) -> RecordHeader:
         HEADER.unpack_from(data)
     )
     if magic != MAGIC or not 1 <= version <= VERSION or kind not in KINDS:
-        raise Corrupt("NoRecord", "there is no record at this place")
+        raise Corrupt("NoRecord", "there is no record at this offset")
     return RecordHeader(kind, key_bytes, head_bytes, body_bytes, wall_us, checksum)
 
 

@@ -218,7 +218,7 @@ class Walk:
         data = self._file.read_now(offset, PREFIX_BYTES_MAX)
         where = f"segment {self._segment}, byte {offset}"
         if records.is_newer(data):
-            raise Corrupt("NewerRelease", f"{where}: a newer release has written this device")
+            raise Corrupt("NewerRelease", f"{where}: this device was written by a newer release")
         length = self._length_from_mark(offset) or None
         repaired = mended_prefix(data, length)
         if repaired is None:
@@ -226,7 +226,7 @@ class Walk:
         if offset + repaired[0].total > self._file.size:
             return None
         header, prefix = repaired
-        log.error("%s: a bit of a record was flipped", where)
+        log.error("%s: repaired a flipped bit in a record", where)
         end = HEADER_BYTES + header.key_bytes
         position = LogPosition(self._segment, offset, header.total)
         return Scanned(position, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)

@@ -310,7 +310,9 @@ class Log:
             Corrupt: The segment is missing.
             OSError: The disk operation failed.
         """
-        assert segment < self.synced[0], "what may be torn is told by its zeros"
+        assert segment < self.synced[0], (
+            "holes must not be punched where zeros indicate a torn write"
+        )
         return await self._file(segment).punch(holes)
 
     def _file(self, segment: int) -> File:
@@ -377,7 +379,7 @@ class Log:
                 of the earliest releases, whose marks cannot be searched for.
         """
         file = self._files[self.active]
-        assert offset <= file.size, "the index has nothing that the log lacks"
+        assert offset <= file.size, "the index must not be ahead of the log"
         if offset == file.size:
             return
         # Cached pages of a failed write may look as if they had been written.
@@ -387,11 +389,11 @@ class Log:
         if readable.unreadable or end is None:
             # Partly written pages would have to be read first, and the evidence of the damage must
             # be preserved.
-            log.error("segment %d is damaged and not written any more", self.active)
+            log.error("segment %d is damaged and closed to further writes", self.active)
             self._open(self.active + 1)
             return
         if end < file.size:
-            log.info("cutting %d torn bytes off segment %d", file.size - end, self.active)
+            log.info("truncating %d torn bytes from segment %d", file.size - end, self.active)
         file.truncate(end)
 
     def _find_valid_end(self, file: Readable, offset: int) -> int | None:

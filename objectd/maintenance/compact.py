@@ -166,7 +166,7 @@ async def _release_dead_blobs(device: Device) -> None:
         if error.code == BAD_ROW:
             device.index_is_bad(error)
         else:  # The scrub handles this damage.
-            log.info("%s: dead blobs stay: %s", device.identity.name, error.message)
+            log.info("%s: failed to release dead blobs: %s", device.identity.name, error.message)
 
 
 async def compact_segment(device: Device, segment: int) -> None:
@@ -192,7 +192,7 @@ async def compact_segment(device: Device, segment: int) -> None:
         copied += size
         await asyncio.sleep(size / RATE_BYTES_S)
     await _remove(device, segment)
-    log.info("segment %d compacted, %d bytes were alive", segment, copied)
+    log.info("segment %d compacted, %d live bytes copied", segment, copied)
 
 
 def _broken(device: Device) -> int | None:
@@ -244,7 +244,7 @@ async def salvage_segment(device: Device, segment: int) -> None:
         raise Corrupt("OlderBroken", "an older segment is broken, too")
     await _remove(device, segment)
     device.damage.broken_segments.discard(segment)
-    log.warning("%s: segment %d was broken and is replaced", device.identity.name, segment)
+    log.warning("%s: segment %d was broken and has been replaced", device.identity.name, segment)
 
 
 async def _write_state(device: Device) -> None:
@@ -293,7 +293,9 @@ async def _remove(device: Device, segment: int) -> None:
     device.log.require_directory()
     await device.env.offload(partial(device.list_segments, without=segment))
     if device.segment_live(segment) > 0:
-        raise Corrupt("StillAlive", f"{device.segment_live(segment)} bytes of it are in use")
+        raise Corrupt(
+            "StillAlive", f"{device.segment_live(segment)} bytes of the segment are still in use"
+        )
     device.commit_index()
     device.log.require_directory()
     device.remove_segment(segment)
@@ -365,7 +367,7 @@ async def _copy(device: Device, scanned: Scanned) -> None:
     body = raw[position.length - scanned.header.body_bytes :]
     if not raw or not records.body_matches(scanned.header, scanned.head, body):
         device.damage.record(scanned)
-        raise Corrupt("BadRecord", f"the record at byte {position.offset} does not verify")
+        raise Corrupt("BadRecord", f"the record at byte {position.offset} failed verification")
     if not scanned.intact:  # A bit in its header, key or head was flipped.
         header = scanned.header
         prefix = records.encode_prefix(

@@ -86,7 +86,7 @@ class DeviceMaintenance:
                 log.error("device %s has failed: %s", device.identity.name, device.log.failed)
             attempt += 1
             if await self._probe(device):
-                log.warning("%s takes writes again and is opened anew", device.identity.name)
+                log.warning("%s is writable again and will be reopened", device.identity.name)
                 await self._release(device)
                 return
 

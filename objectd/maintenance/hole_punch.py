@@ -52,7 +52,7 @@ async def punch_dead_blobs(device: Device) -> int:
                 return released_bytes  # This file system cannot punch holes.
             released_bytes += sum(length for _, length in batch)
     if released_bytes:
-        log.info("%s: %d bytes of dead blobs given back", device.identity.name, released_bytes)
+        log.info("%s: released %d bytes of dead blobs", device.identity.name, released_bytes)
     return released_bytes
 
 
@@ -77,7 +77,7 @@ async def _dead_bodies(device: Device, segment: int) -> list[tuple[int, int]]:
     # The counter excludes records that died during the scan.
     missing = device.segment_live(segment) - live
     if missing > 0:
-        raise Corrupt(BAD_ROW, f"{missing} living bytes of segment {segment} are not in the index")
+        raise Corrupt(BAD_ROW, f"{missing} live bytes of segment {segment} are not in the index")
     return holes
 
 

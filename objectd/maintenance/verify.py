@@ -43,7 +43,7 @@ def verify_device(device: Device, *, deep: bool) -> Iterator[Found]:
             recorded = device.segment_live(number)
             yield (
                 "count",
-                f"segment {number}: {recorded} bytes said to live, {live_bytes[number]} do",
+                f"segment {number}: {recorded} live bytes recorded, {live_bytes[number]} counted",
             )
 
 
@@ -101,13 +101,15 @@ def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
         return str(error)
     if logged != key[1:17] + (row.name or key[17:]) or head.ballot != row.ballot:
         return "its row points at another record"
-    return "" if wire.digest_of(body) == row.digest == head.digest else "its body does not verify"
+    return (
+        "" if wire.digest_of(body) == row.digest == head.digest else "its body failed verification"
+    )
 
 
 def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Found]:
     total = sum(range_stats.held for range_stats in counted.values())
     if device.register_count != total:
-        yield "count", f"{device.register_count} registers said to be held, {total} are"
+        yield "count", f"{device.register_count} registers recorded, {total} counted"
     ranges: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     for range_id in {*counted, *device.ranges()}:
         recorded, actual = device.stats(range_id), counted[range_id]
@@ -117,7 +119,7 @@ def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Foun
             actual.digest,
             actual.held,
         ):
-            yield "count", f"statistics of range {range_id.hex()} are not what is counted"
+            yield "count", f"statistics of range {range_id.hex()} do not match the counted values"
         where = rows.range_tally_key(device.partition_of(range_id))
         tally = ranges[where]
         digest = rows.fold(tally.digest, rows.range_digest(range_id, recorded))
@@ -144,13 +146,13 @@ def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterato
         if problem:
             yield "bad", f"piece {piece[-1]} of blob {piece[:-1].hex()}: {problem}"
     if device.blob_count != total:
-        yield "count", f"{device.blob_count} pieces said to be held, {total} are"
+        yield "count", f"{device.blob_count} pieces recorded, {total} counted"
     yield from _tallies(device, rows.PIECE_TALLY_TABLE, counted)
 
 
 def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> str:
     if row.bad:
-        return "it was found not to verify"
+        return "it is marked as corrupt"
     try:
         logged, packed = _prefix(device, row.place, row.body_bytes)
         if logged != piece:
@@ -159,7 +161,7 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
             raw = device.log.read_record(row.place)
             body = raw[row.place.length - row.body_bytes :]
             if not records.body_matches(records.decode_header(raw), packed, body):
-                return "its bytes do not verify"
+                return "its data failed verification"
     except (Corrupt, OSError) as error:
         return str(error)
     return ""
@@ -175,7 +177,7 @@ def _tallies(
         if recorded.get(key, PartitionDigest()) != (
             actual if actual.members else PartitionDigest()
         ):
-            yield "count", f"partition table {key.hex()} is not what is counted"
+            yield "count", f"partition table {key.hex()} does not match the counted values"
 
 
 def _expiries(device: Device) -> Iterator[Found]:
@@ -186,7 +188,7 @@ def _expiries(device: Device) -> Iterator[Found]:
         if row.expires_s and row.flags & wire.LIVE:
             expected.add(rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:]))
     if recorded != expected:
-        yield "count", f"{len(recorded ^ expected)} expiries are not those of the registers"
+        yield "count", f"{len(recorded ^ expected)} expiry entries do not match the registers"
 
 
 def differences(old: Index, new: Index, generation: int) -> Iterator[str]:

@@ -141,7 +141,7 @@ class BlobCalls:
             device, row.place.segment, row.body_offset + start, max(0, end - start)
         )
         if not sums_match(data, sums):
-            raise Corrupt("BadSums", "a blob does not verify")
+            raise Corrupt("BadSums", "a blob failed verification")
         reply_head = wire.BlobBytes(
             start, row.body_bytes, blob_head.total, sums, blob_head.owner, row.stamp
         )

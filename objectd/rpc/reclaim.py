@@ -42,7 +42,10 @@ class ReclaimCalls:
             return
         local_floor = device.stats(message.range_id).floor
         if message.known and not is_reached(message.known, local_floor) and not device.state.doubt:
-            log.error("%s is an older copy: it has forgotten a floor", device.identity.name)
+            log.error(
+                "%s is an older copy: its tombstone floor is behind a previously recorded value",
+                device.identity.name,
+            )
             connection.reply(call, wire.FAILED)
             try:
                 device.begin_doubt()

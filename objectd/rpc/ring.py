@@ -120,8 +120,10 @@ class RingCalls:
         """Install the ring stored on a device. Raise OSError, Corrupt or Conflict on failure."""
         ring = followed_ring(device.disk, device.identity.name)
         if ring is None or ring.number < device.state.epoch:
-            raise Corrupt("NoRing", f"it has followed ring {device.state.epoch}, which is missing")
-        log.warning("%s has followed ring %d", device.identity.name, ring.number)
+            raise Corrupt(
+                "NoRing", f"the device last used ring {device.state.epoch}, which is missing"
+            )
+        log.warning("%s last used ring %d", device.identity.name, ring.number)
         await self.install(ring)
 
     async def _follow(self, device: Device, epoch: Epoch) -> bool:
@@ -184,7 +186,7 @@ class RingCalls:
             del self._settling[slot]
             if self._devices.get(slot[0]) is device:
                 del self._devices[slot[0]]
-                mark_failed(device, TimeoutError("a write does not end"))
+                mark_failed(device, TimeoutError("a write did not complete before the deadline"))
         self.written(None)
 
     def written(self, slot: Slot | None) -> None:
@@ -215,12 +217,12 @@ class RingCalls:
 
     async def _learn(self, connection: ServerConnection, call: Frame) -> None:
         try:
-            await self.install(decode_epoch(bytes(call.body), "a ring that was told"))
+            await self.install(decode_epoch(bytes(call.body), "a ring received over RPC"))
         except (Corrupt, Conflict) as error:
-            log.error("a ring was refused: %s", error.message)
+            log.error("a ring was rejected: %s", error.message)
             connection.reply(call, wire.BAD)
         except OSError as error:
-            log.error("a ring could not be kept: %s", error)
+            log.error("a ring could not be stored: %s", error)
             connection.reply(call, wire.FAILED)
         else:
             connection.reply(call, wire.OK)
@@ -244,7 +246,7 @@ class RingCalls:
         try:
             await purge_partition(device, partition)
         except OSError as error:
-            log.error("%s cannot forget partition %d: %s", device.identity.name, partition, error)
+            log.error("%s cannot delete partition %d: %s", device.identity.name, partition, error)
             connection.reply(call, wire.FAILED)
         else:
             connection.reply(call, wire.OK)
@@ -261,9 +263,9 @@ def mark_failed(device: Device, error: OSError) -> None:
 
     It is reopened once it accepts writes again (`objectd.maintenance.device_recovery`).
     """
-    log.error("%s takes part no more: %s", device.identity.name, error)
+    log.error("%s is out of service: %s", device.identity.name, error)
     if device.log.failed is None:
-        device.log.failed = OSError(errno.EIO, f"the device could not keep its state: {error}")
+        device.log.failed = OSError(errno.EIO, f"the device could not save its state: {error}")
 
 
 def _is_missed(device: Device, epoch: Epoch) -> bool:

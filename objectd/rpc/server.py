@@ -142,7 +142,7 @@ class ObjectServer:
                 return
             self._perform(operation, device, connection, call)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
-            log.warning("a malformed call was refused: %s", error)
+            log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
 
     @staticmethod

@@ -114,7 +114,9 @@ async def _send_references(
         try:
             meta = await _meta_of(device, reference, replaced=message.replaced)
         except (OSError, Corrupt) as error:
-            log.error("%s: a record that names blobs: %s", device.identity.name, error)
+            log.error(
+                "%s: cannot read a record that references blobs: %s", device.identity.name, error
+            )
             connection.reply(call, wire.CORRUPT)
             return
         if meta:
@@ -166,10 +168,10 @@ async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -
 async def _meta(device: Device, row: RegisterRow) -> bytes:
     """Return a row's metadata. Raise OSError or Corrupt if it is unreadable."""
     if row.damaged:
-        raise Corrupt("Damaged", "its body is lost here")
+        raise Corrupt("Damaged", "its body is lost on this device")
     if row.meta or not row.meta_bytes:
         return row.meta
     body = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
     if wire.digest_of(body) != row.digest:
-        raise Corrupt("BadRecord", "its body does not verify")
+        raise Corrupt("BadRecord", "its body failed verification")
     return body[row.summary_bytes : row.summary_bytes + row.meta_bytes]

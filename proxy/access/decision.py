@@ -127,9 +127,7 @@ def _find(
 ) -> _Finding:
     action = question.action
     if action not in ACTIONS:
-        return _Finding(
-            AccessDecision(False, f"{action} is no action that permissions are known for")
-        )
+        return _Finding(AccessDecision(False, f"{action} is not a known action"))
     try:
         if question.principal.policies is not None:
             return _by_person(question, bucket, object_)
@@ -140,7 +138,9 @@ def _find(
                 AccessDecision(True, "the bucket's operators can always replace its policy")
             )
         return _Finding(
-            AccessDecision(False, f"what was set for the bucket is unreadable: {error}", final=True)
+            AccessDecision(
+                False, f"the bucket's access settings are unreadable: {error}", final=True
+            )
         )
 
 
@@ -153,10 +153,10 @@ def _by_person(
         question.principal, question.action, _target(question), context
     )
     if result.denying:
-        text = f"{result.denying} of the caller's own policies denies it"
+        text = f"{result.denying} of the caller's identity policies denies it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
     if not result.permitted and (not question.own or len(question.principal.policies or ()) > 1):
-        text = "none of the caller's own policies allows it"
+        text = "none of the caller's identity policies allows it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
     finding = _by_bucket(question._replace(permitted=result.permitted), bucket, object_)
     return finding._replace(settled=finding.settled and not result.reads_tags)
@@ -209,7 +209,9 @@ def _by_policy(
         question.principal, question.action, target, context, by_role=question.by_role
     )
     if not question.own and block_of(bucket).restrict_buckets and policy.is_public(bucket_policy):
-        text = "the public access block closes a bucket with a public policy to other accounts"
+        text = (
+            "the public access block denies other accounts access to a bucket with a public policy"
+        )
         return _Finding(AccessDecision(False, text, final=True))
     label = None if allowing is None else allowing.label
     return _by_owner_or_grant(question, bucket, object_, label)
@@ -235,7 +237,7 @@ def _by_owner_or_grant(
     if not foreign:
         settled = not (owners_say and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
         if question.own and question.by_role:
-            return _Finding(AccessDecision(True, "the bucket is of the caller's account"), settled)
+            return _Finding(AccessDecision(True, "the caller's account owns the bucket"), settled)
         if allowing is not None:
             return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), settled)
     if action in OF_UPLOADER:
@@ -271,9 +273,7 @@ def _by_grant(
         and ownership.owner_of(bucket, question.owner, object_) == principal.account
     )
     if holds and action in OF_OBJECT_OWNER:
-        return _Finding(
-            AccessDecision(True, "the object is of the caller's account"), settled=False
-        )
+        return _Finding(AccessDecision(True, "the caller's account owns the object"), settled=False)
     ignore_public = block_of(bucket).ignore_acls
     if action in acl.OF_OBJECT:
         grants = acl.decoded((object_ or {}).get(acl.ATTRIBUTE, ""))
@@ -289,7 +289,7 @@ def _by_grant(
     # WRITE allows creating objects. Only their owners may change existing objects.
     if holds or (object_ is None and action == "s3:PutObject"):
         return _granted(grant, "bucket", settled=False)
-    text = "a grant to write into the bucket reaches new objects and the caller's own"
+    text = "a write grant on the bucket covers new objects and objects that the caller owns"
     return _Finding(AccessDecision(False, text), settled=False)
 
 

@@ -27,7 +27,9 @@ def joined(texts: tuple[str, ...]) -> Policy:
         Refused: A policy is malformed, or the policies are too large or costly to evaluate.
     """
     if sum(map(len, texts)) > CHARS_MAX:
-        raise Refused("LimitExceeded", f"Policies may have {CHARS_MAX} characters together.")
+        raise Refused(
+            "LimitExceeded", f"Policies may have at most {CHARS_MAX} characters in total."
+        )
     policy = Policy(
         tuple(statement for text in texts for statement in parse_identity(text).statements)
     )

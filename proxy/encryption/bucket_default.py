@@ -51,7 +51,9 @@ def _decoded(text: str) -> BucketEncryption:
     try:
         return _decode(text)
     except msgspec.MsgspecError:
-        raise Corrupt("BadDefault", "a container's encryption cannot be read") from None
+        raise Corrupt(
+            "BadDefault", "a container's encryption configuration cannot be read"
+        ) from None
 
 
 def encode_default(default: BucketEncryption) -> str:

@@ -141,7 +141,7 @@ class Piece(NamedTuple):
         try:
             plain = self.cipher.decrypt(self.number.to_bytes(NONCE_BYTES, "big"), data, None)
         except InvalidTag:
-            raise Corrupt("BadChunk", "an encrypted body does not verify") from None
+            raise Corrupt("BadChunk", "an encrypted body failed verification") from None
         return plain if self.end - self.start == len(plain) else plain[self.start : self.end]
 
 

@@ -112,7 +112,7 @@ def _decoded(text: str) -> EncryptionEnvelope:
     try:
         return _decode(binascii.a2b_base64(text, strict_mode=True))
     except (binascii.Error, msgspec.MsgspecError):
-        raise Corrupt("BadSeal", "what a record says of its encryption cannot be read") from None
+        raise Corrupt("BadSeal", "a record's encryption metadata cannot be read") from None
 
 
 def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:

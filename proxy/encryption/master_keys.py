@@ -57,11 +57,12 @@ class Keys(NamedTuple):
         if secret is None:
             raise Unavailable(
                 "KeyMissing",
-                f"master key {mark.hex()} has not reached this machine; is its node daemon running?",
+                f"master key {mark.hex()} has not reached this machine; is its node daemon "
+                "running?",
             )
         opened = unwrap(secret, sealed, bound)
         if opened is None:
-            raise Corrupt("BadSeal", "the key of an object does not verify")
+            raise Corrupt("BadSeal", "an object's data key failed verification")
         return opened
 
 
@@ -113,7 +114,8 @@ class FileMasters:
         if len(secrets) < 2:
             raise Unavailable(
                 "NoMasterKey",
-                f"there are no master keys in {self._directory} yet: the first node makes them, and they reach the others by themselves",
+                f"there are no master keys in {self._directory} yet: the first node creates "
+                "them, and they are replicated to the other nodes automatically",
             )
         return keys_of(
             [secrets[number] for number in sorted(secrets)]
@@ -201,7 +203,9 @@ class StoredKeys:
 
         def check(record: ObjectRecord | None) -> None:
             if (record and record.etag) != (old and old.record.etag):
-                raise PreconditionFailed("KeyChanged", f"key {name!r} is there, or has changed")
+                raise PreconditionFailed(
+                    "KeyChanged", f"key {name!r} already exists or has changed"
+                )
 
         await self._store.put_bytes(_where(name), _encode(wrapped), draft, check=check)
         self._known.pop(name, None)
@@ -217,7 +221,8 @@ class StoredKeys:
         if not _NAME.match(name) or name == DEFAULT:
             raise Refused(
                 "BadName",
-                "a key's name has up to 128 letters, digits, dots, dashes and underscores, and is not 'default'",
+                "a key name must have at most 128 letters, digits, dots, dashes and "
+                "underscores, and must not be 'default'",
             )
         await self._store.create_container(ACCOUNT, ROOM, policy=None, change={})
         now_us = self._env.wall_us()
@@ -235,7 +240,7 @@ class StoredKeys:
         key_object = await self._find(name)
         key = self._opened(name, key_object)
         if len(key.versions) >= VERSIONS_MAX:
-            raise Refused("TooManyVersions", f"a key has at most {VERSIONS_MAX} versions")
+            raise Refused("TooManyVersions", f"a key can have at most {VERSIONS_MAX} versions")
         versions = (*key.versions, self._env.random_bytes(KEY_BYTES))
         new = msgspec.structs.replace(key, versions=versions, rotated_us=self._env.wall_us())
         return await self._write(name, new, key_object)

@@ -238,7 +238,7 @@ class EncryptedStore:
                 raise key_required()
             opened = envelope.unwrap(customer_key, secret, _customer_key_binding(where))
             if opened is None:
-                raise Refused("WrongCustomerKey", "The object was stored with another key.")
+                raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
             secret = opened
         return envelope.data_key(secret)
 
@@ -336,7 +336,7 @@ class EncryptedStore:
                         ready.clear()
                     following = await anext(stored, None)
                     if following is None:
-                        raise Corrupt("BodyCut", "an encrypted body is shorter than it was")
+                        raise Corrupt("BodyCut", "an encrypted body is truncated")
                     rest = memoryview(following)
                     missing = piece.length - len(chunk)
                     chunk = memoryview(b"".join((chunk, rest[:missing])))
@@ -395,7 +395,10 @@ class EncryptedStore:
             default = default or self.default
             return None if default is None else default.method
         if default is not None and default.blocks_customer_keys and method.kind == CUSTOMER:
-            raise Refused("CustomerKeyBlocked", "The bucket takes no objects with customers' keys.")
+            raise Refused(
+                "CustomerKeyBlocked",
+                "The bucket accepts no objects encrypted with customer-provided keys.",
+            )
         return method
 
     async def put_object(
@@ -705,7 +708,7 @@ class EncryptedStore:
             envelope.ATTRIBUTE in attribute_set for attribute_set in attributes
         ):
             return await join(where, pieces, draft)
-        assert not request_id, "only parts are joined by several"
+        assert not request_id, "request_id applies only to joining multipart upload parts"
         new = draft if self._part is None else draft._replace(etag=None)
         body = self._joined(pieces)
         return await self.put_object(where, body, lambda _: new, check=check, policy=policy)
@@ -752,7 +755,10 @@ def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
     """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
     salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
     if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
-        raise Corrupt("BadPart", f"part {mark.number} of an upload is not what was sent as that")
+        raise Corrupt(
+            "BadPart",
+            f"part {mark.number} of an upload does not match the part uploaded with that number",
+        )
     return Body(salt, record.size)
 
 
@@ -777,6 +783,6 @@ def key_required() -> Refused:
     """Return the error for a request that lacks an object's customer key."""
     return Refused(
         "CustomerKeyRequired",
-        "The object was stored using a form of Server Side Encryption. The correct parameters must "
-        "be provided to retrieve the object.",
+        "The object was stored using a form of Server Side Encryption. The correct parameters "
+        "must be provided to retrieve the object.",
     )

@@ -86,7 +86,7 @@ async def put_bucket_policy(call: Call) -> Response:
     policy.check_principals_exist(principal_names, ids)
     if block_of(bucket).block_policy and policy.is_public(parsed):
         raise S3Error(
-            "AccessDenied", "The public access block of the bucket refuses public policies."
+            "AccessDenied", "The bucket's public access block does not allow public policies."
         )
     people = json.dumps(policy.people_of(principal_names, ids))
     change = {policy.ATTRIBUTE: text, policy.PEOPLE_ATTRIBUTE: people}
@@ -197,7 +197,9 @@ def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None
     if not ownership.has_acls(bucket) and grants != lists.private(owner):
         raise S3Error("AccessControlListNotSupported")
     if block_of(bucket).block_acls and lists.is_public(grants):
-        raise S3Error("AccessDenied", "The public access block of the bucket refuses public ACLs.")
+        raise S3Error(
+            "AccessDenied", "The bucket's public access block does not allow public ACLs."
+        )
 
 
 def of_new_object(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:

@@ -236,7 +236,7 @@ class S3Front:
     async def _handle(self, request: Request) -> Response:
         if b"service-worker" in request.headers:
             raise S3Error(
-                "AccessDenied", "Browsers may keep no script for paths that tenants share."
+                "AccessDenied", "Service workers are not allowed on paths shared between tenants."
             )
         pairs = query_pairs(request.query)
         if request.method == "OPTIONS":

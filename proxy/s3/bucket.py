@@ -200,8 +200,8 @@ async def _configuration(call: Call) -> dict[str, str | None]:
         if not _REGION.match(region):
             raise S3Error("InvalidLocationConstraint", fields=fields)
         text = (
-            f"The {region} location constraint is incompatible for the region specific endpoint "
-            "this request was sent to."
+            f"The {region} location constraint is incompatible for the region specific "
+            "endpoint this request was sent to."
         )
         raise S3Error("IllegalLocationConstraintException", text, fields=fields)
     if region:
@@ -229,7 +229,10 @@ async def delete_bucket(call: Call) -> Response:
     except Conflict as error:
         if error.code != "ContainerNotEmpty" or ATTRIBUTE not in call.settings:
             raise
-        message = "The bucket you tried to delete is not empty. You must delete all versions in the bucket."
+        message = (
+            "The bucket you tried to delete is not empty. You must delete all versions in the "
+            "bucket."
+        )
         raise S3Error("BucketNotEmpty", message) from None
     return Response(204)
 

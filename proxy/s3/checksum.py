@@ -140,8 +140,8 @@ def algorithm_by_name(name: str) -> Algorithm:
     if algorithm is None:
         raise S3Error(
             "InvalidRequest",
-            "Checksum algorithm provided is unsupported. Please try again with any of the valid "
-            f"types: [{', '.join(ALGORITHMS)}]",
+            "Checksum algorithm provided is unsupported. Please try again with any of the "
+            f"valid types: [{', '.join(ALGORITHMS)}]",
         )
     return algorithm
 
@@ -158,8 +158,8 @@ def of_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
             if algorithm is None or header_checksum is not None:
                 raise S3Error(
                     "InvalidRequest",
-                    "Expecting a single x-amz-checksum- header. Multiple checksum Types are not "
-                    "allowed.",
+                    "Expecting a single x-amz-checksum- header. Multiple checksum Types are "
+                    "not allowed.",
                 )
             header_checksum = (algorithm, headers[name].decode("latin-1"))
     return header_checksum
@@ -184,8 +184,8 @@ def requested_checksum(headers: Mapping[bytes, bytes]) -> RequestedChecksum | No
         if result is None:
             raise S3Error(
                 "InvalidRequest",
-                "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or "
-                "x-amz-trailer headers were found.",
+                "x-amz-sdk-checksum-algorithm specified, but no corresponding "
+                "x-amz-checksum-* or x-amz-trailer headers were found.",
             )
         if result.algorithm is not algorithm:
             raise S3Error(
@@ -248,8 +248,8 @@ def multipart_type(algorithm: Algorithm, requested_type: str | None) -> str:
     if requested_type.upper() not in algorithm.types:
         raise S3Error(
             "InvalidRequest",
-            f"The {requested_type.upper()} checksum type cannot be used with the {algorithm.name.lower()} "
-            "checksum algorithm.",
+            f"The {requested_type.upper()} checksum type cannot be used with the "
+            f"{algorithm.name.lower()} checksum algorithm.",
         )
     return requested_type.upper()
 

@@ -203,8 +203,8 @@ def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
     if announced is not None and announced.strip() != str(size):
         raise S3Error(
             "InvalidRequest",
-            f"The provided 'x-amz-mp-object-size' header value {announced} does not match what was "
-            f"computed: {size}",
+            f"The provided 'x-amz-mp-object-size' header value {announced} does not match "
+            f"what was computed: {size}",
         )
     attributes = upload.final_attributes(record, call.query["uploadId"])
     attributes.update(_checksum(call, record, parts))
@@ -224,8 +224,8 @@ def _checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[s
     if requested_type is not None and requested_type.upper() != kind:
         raise S3Error(
             "InvalidRequest",
-            f"The upload was created using the {kind or 'default'} checksum mode. The complete "
-            "request must use the same checksum mode.",
+            f"The upload was created using the {kind or 'default'} checksum mode. The "
+            "complete request must use the same checksum mode.",
         )
     if algorithm is None:
         return {}
@@ -257,8 +257,9 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
     if count > limits.MANIFEST_ENTRIES_MAX:
         raise S3Error(
             "EntityTooLarge",
-            f"The parts consist of {count} pieces, more than {limits.MANIFEST_ENTRIES_MAX}: "
-            "copies of objects that were joined from many small parts.",
+            f"The parts consist of {count} pieces, which exceeds the limit of "
+            f"{limits.MANIFEST_ENTRIES_MAX}. This happens when parts are copied from objects "
+            "that have many small parts.",
         )
     return pieces
 

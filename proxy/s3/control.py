@@ -47,7 +47,7 @@ def operation_of(method: str, path: str) -> tuple[Operation, Target]:
         raise not_implemented(path.split("/")[2])
     match = _BUCKET.match(decoded(path.removeprefix(_TAGS)))
     if match is None:
-        raise S3Error("InvalidRequest", "Only buckets have tags here: arn:aws:s3:::NAME.")
+        raise S3Error("InvalidRequest", "Only bucket ARNs can be tagged: arn:aws:s3:::NAME.")
     return OPERATIONS[method], Target(match[1], "")
 
 
@@ -76,7 +76,7 @@ async def untag(call: Call, pairs: Pairs) -> Response:
     """Handle UntagResource. Unknown keys are ignored."""
     gone = {value for name, value in pairs if name == "tagKeys"}
     if not gone:
-        raise invalid_argument("tagKeys", "", "At least one key has to be named.")
+        raise invalid_argument("tagKeys", "", "At least one tag key must be specified.")
     tags = tagging.decoded(await _load_tags(call))
     await _save_tags(call, {key: value for key, value in tags if key not in gone})
     return Response(204)

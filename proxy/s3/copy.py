@@ -104,7 +104,7 @@ async def with_source(
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
-    raise S3Error("OperationAborted", "The source keeps changing while it is copied.")
+    raise S3Error("OperationAborted", "The source object changed repeatedly during the copy.")
 
 
 async def copy_object(call: Call) -> Response:
@@ -192,9 +192,9 @@ def _check_source(call: Call, source: Source, *, changes: bool) -> None:
     if source.found.where == call.where and not changes:
         raise S3Error(
             "InvalidRequest",
-            "This copy request is illegal because it is trying to copy an object to itself without "
-            "changing the object's metadata, storage class, website redirect location or encryption "
-            "attributes.",
+            "This copy request is illegal because it is trying to copy an object to itself "
+            "without changing the object's metadata, storage class, website redirect location "
+            "or encryption attributes.",
         )
 
 
@@ -271,7 +271,7 @@ async def _store(
 
     def finish(digest: BodyDigest) -> Draft:
         if digest.size != source.size:
-            raise S3Error("OperationAborted", "The source changed while it was copied.")
+            raise S3Error("OperationAborted", "The source object changed during the copy.")
         return final
 
     body = source.read(0, source.size)

@@ -125,7 +125,9 @@ def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules)
     if len(text) > KEPT_BYTES_MAX:
-        raise S3Error("InvalidRequest", f"The rules take more than {KEPT_BYTES_MAX} bytes.")
+        raise S3Error(
+            "InvalidRequest", f"The CORS rules exceed the limit of {KEPT_BYTES_MAX} bytes."
+        )
     return text.decode()
 
 
@@ -197,8 +199,8 @@ def _check_exposed(names: Iterable[str]) -> None:
     for name in names:
         if "*" in name:
             text = (
-                f'ExposeHeader "{name}" contains wildcard. '
-                "We currently do not support wildcard for ExposeHeader."
+                f'ExposeHeader "{name}" contains wildcard. We currently do not support '
+                "wildcard for ExposeHeader."
             )
             raise S3Error("InvalidRequest", text)
         if not is_header_name(name):

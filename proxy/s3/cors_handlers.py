@@ -23,9 +23,9 @@ from proxy.s3.errors import S3Error
 from proxy.s3.route import Target, query_pairs
 
 NOT_ALLOWED = (
-    "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, "
-    "request method / Access-Control-Request-Method or Access-Control-Request-Headers are not "
-    "whitelisted by the resource's CORS spec."
+    "CORSResponse: This CORS request is not allowed. This is usually because the evalution of "
+    "Origin, request method / Access-Control-Request-Method or Access-Control-Request-Headers "
+    "are not whitelisted by the resource's CORS spec."
 )
 
 

@@ -79,8 +79,8 @@ def store_of(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> St
     if key and method is not None:
         raise S3Error(
             "InvalidArgument",
-            "Server Side Encryption with Customer provided key is incompatible with the encryption "
-            "method specified",
+            "Server Side Encryption with Customer provided key is incompatible with the "
+            "encryption method specified",
         )
     if key:
         method = Method(CUSTOMER, customer_key=key)
@@ -115,7 +115,8 @@ def _method(headers: Mapping[bytes, bytes]) -> Method | None:
             raise invalid_argument(
                 SSE,
                 kind,
-                f"Server Side Encryption with AWS KMS managed key requires HTTP header {SSE} : {KMS}",
+                f"Server Side Encryption with AWS KMS managed key requires HTTP header {SSE} "
+                f": {KMS}",
             )
         return Method(AES256)
     return Method(KMS, name_of(key_id or ""), _context(context or ""), bucket_key == "true")
@@ -140,7 +141,7 @@ def _context(text: str) -> str:
         raise invalid_argument(
             _CONTEXT,
             text[:64],
-            "The header must be base64 of a JSON object whose values are texts.",
+            "The header must be a base64-encoded JSON object with string values.",
         )
     return text
 
@@ -229,14 +230,14 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
     if sealed is not None and sealed.kind == CUSTOMER and not has_key:
         raise S3Error(
             "InvalidRequest",
-            "The multipart upload initiate requested encryption. Subsequent part requests must "
-            "include the appropriate encryption parameters.",
+            "The multipart upload initiate requested encryption. Subsequent part requests "
+            "must include the appropriate encryption parameters.",
         )
     if has_key and (sealed is None or sealed.kind != CUSTOMER):
         raise S3Error(
             "InvalidRequest",
-            "The multipart upload initiate did not request encryption. Please resend the request "
-            "without sending encryption parameters.",
+            "The multipart upload initiate did not request encryption. Please resend the "
+            "request without sending encryption parameters.",
         )
     if not isinstance(store, EncryptedStore):
         return
@@ -305,8 +306,8 @@ def _new_method(node: Node) -> Method:
     if kms_node is None:
         raise S3Error(
             "InvalidRequest",
-            "Requests that modify an object encryption configuration require a valid new encryption "
-            "type. Valid values are SSEKMS.",
+            "Requests that modify an object encryption configuration require a valid new "
+            "encryption type. Valid values are SSEKMS.",
         )
     key_id = (kms_node.value("KMSKeyArn") or "").strip()
     bucket_key = (kms_node.value("BucketKeyEnabled") or "false").strip()

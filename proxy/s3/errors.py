@@ -39,8 +39,9 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "AuthorizationQueryParametersError": (
         400,
         (
-            "Query-string authentication version 4 requires the X-Amz-Algorithm, X-Amz-Credential, "
-            "X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, and X-Amz-Expires parameters."
+            "Query-string authentication version 4 requires the X-Amz-Algorithm, "
+            "X-Amz-Credential, X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, and "
+            "X-Amz-Expires parameters."
         ),
     ),
     "BadDigest": (400, "The Content-MD5 you specified did not match what we received."),
@@ -49,8 +50,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "BucketAlreadyExists": (
         409,
         (
-            "The requested bucket name is not available. The bucket namespace is shared by all users "
-            "of the system. Please select a different name and try again."
+            "The requested bucket name is not available. The bucket namespace is shared by all "
+            "users of the system. Please select a different name and try again."
         ),
     ),
     "BucketAlreadyOwnedByYou": (
@@ -69,8 +70,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "IllegalLocationConstraintException": (
         400,
         (
-            "The location constraint is incompatible for the region specific endpoint this request "
-            "was sent to."
+            "The location constraint is incompatible for the region specific endpoint this "
+            "request was sent to."
         ),
     ),
     "IncompleteBody": (
@@ -106,8 +107,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "InvalidPartOrder": (
         400,
         (
-            "The list of parts was not in ascending order. The parts list must be specified in order "
-            "by part number."
+            "The list of parts was not in ascending order. The parts list must be specified in "
+            "order by part number."
         ),
     ),
     "InvalidPolicyDocument": (
@@ -130,7 +131,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "KMS.NotFoundException": (400, "The key does not exist."),
     "MalformedACLError": (
         400,
-        "The ACL that you provided was not well formed or did not validate against our published schema",
+        (
+            "The ACL that you provided was not well formed or did not validate against our "
+            "published schema"
+        ),
     ),
     "MalformedPolicy": (400, "Policies must be valid JSON and the first byte must be '{'"),
     "MalformedPOSTRequest": (
@@ -140,8 +144,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "MalformedTrailerError": (
         400,
         (
-            "The request contained trailing data that was not well-formed or did not conform to our "
-            "published schema."
+            "The request contained trailing data that was not well-formed or did not conform to "
+            "our published schema."
         ),
     ),
     "MalformedXML": (
@@ -174,8 +178,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "NoSuchUpload": (
         404,
         (
-            "The specified upload does not exist. The upload ID may be invalid, or the upload may have "
-            "been aborted or completed."
+            "The specified upload does not exist. The upload ID may be invalid, or the upload may "
+            "have been aborted or completed."
         ),
     ),
     "NoSuchVersion": (404, "The specified version does not exist."),
@@ -193,7 +197,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
     ),
     "OperationAborted": (
         409,
-        "A conflicting conditional action is currently in progress against this resource. Try again.",
+        (
+            "A conflicting conditional action is currently in progress against this resource. Try "
+            "again."
+        ),
     ),
     "OwnershipControlsNotFoundError": (404, "The bucket ownership controls were not found"),
     "PreconditionFailed": (412, "At least one of the pre-conditions you specified did not hold"),
@@ -205,8 +212,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "RequestTimeout": (
         400,
         (
-            "Your socket connection to the server was not read from or written to within the timeout "
-            "period."
+            "Your socket connection to the server was not read from or written to within the "
+            "timeout period."
         ),
     ),
     "RequestTimeTooSkewed": (
@@ -221,8 +228,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "SignatureDoesNotMatch": (
         403,
         (
-            "The request signature we calculated does not match the signature you provided. Check your "
-            "key and signing method."
+            "The request signature we calculated does not match the signature you provided. Check "
+            "your key and signing method."
         ),
     ),
     "SlowDown": (503, "Please reduce your request rate."),
@@ -235,8 +242,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "UserKeyMustBeSpecified": (
         400,
         (
-            "The bucket POST must contain the specified field name. If it is specified, please check "
-            "the order of the fields."
+            "The bucket POST must contain the specified field name. If it is specified, please "
+            "check the order of the fields."
         ),
     ),
     "XAmzContentSHA256Mismatch": (

@@ -134,15 +134,15 @@ class Expiration:
             try:
                 counts = await self.one_pass(await now_us())
             except RingstackError as error:
-                log.warning("lifecycle rules will be carried out later: %s", error.message)
+                log.warning("lifecycle pass failed and will be retried: %s", error.message)
                 continue
             except Exception:  # Nothing would restart this task.
-                log.exception("lifecycle rules will be carried out later")
+                log.exception("lifecycle pass failed and will be retried")
                 continue
             if any(counts):
                 log.info(
-                    "%d objects expired, %d uploads were given up, %d old versions removed, "
-                    "%d objects and versions moved",
+                    "%d objects expired, %d uploads aborted, %d noncurrent versions removed, "
+                    "%d objects and versions transitioned",
                     *counts,
                 )
 
@@ -164,7 +164,7 @@ class Expiration:
                 try:
                     counts += await self._see_to(account, bucket, now_us)
                 except Exception:  # Continue with the other buckets.
-                    log.exception("the rules of %s will be carried out later", row.name)
+                    log.exception("lifecycle processing of %s failed and will be retried", row.name)
             if not page.truncated or not page.rows:
                 return counts
             marker = page.rows[-1].name
@@ -214,7 +214,9 @@ class Expiration:
 
         def check(record: ObjectRecord | None) -> None:
             if record is not None and record.modified_us + YOUNG_US > now_us:
-                raise PreconditionFailed("NoteIsYoung", "its rules may be on their way")
+                raise PreconditionFailed(
+                    "NoteIsYoung", "its lifecycle rules may still be being written"
+                )
 
         with contextlib.suppress(NotFound, PreconditionFailed):
             await self._store.delete_object(_note(account, bucket), check=check)
@@ -333,7 +335,9 @@ class Expiration:
                 rule.applies_to(key, record) and self._has_come(rule, record.modified_us, now_us)
                 for rule in rules
             ):
-                raise PreconditionFailed("NotExpired", "no rule is about this object now")
+                raise PreconditionFailed(
+                    "NotExpired", "no lifecycle rule currently applies to this object"
+                )
 
         try:
             await self._store.delete_object(ObjectName(account, bucket, key), check=check)
@@ -393,7 +397,10 @@ class Expiration:
 
         def check(record: ObjectRecord | None) -> None:
             if record is None or target_class(record) != name:
-                raise PreconditionFailed("NotMoved", "no rule gives this object that class now")
+                raise PreconditionFailed(
+                    "NotMoved",
+                    "no lifecycle rule currently transitions this object to that storage class",
+                )
 
         change = {STORAGE_CLASS: name}
         try:
@@ -439,7 +446,12 @@ class Expiration:
 
     def _miss(self, bucket: str, key: str, error: RingstackError) -> bool:
         """Log a failure and schedule a retry, without blocking other objects."""
-        log.warning("%s/%s will expire or move later: %s", bucket, key, error.message)
+        log.warning(
+            "expiration or transition of %s/%s failed and will be retried: %s",
+            bucket,
+            key,
+            error.message,
+        )
         self._missed = True
         return False
 

@@ -282,7 +282,10 @@ def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules).decode()
     if len(text) > KEPT_CHARS_MAX:
-        raise S3Error("InvalidRequest", f"The rules take more than {KEPT_CHARS_MAX} characters.")
+        raise S3Error(
+            "InvalidRequest",
+            f"The lifecycle rules exceed the limit of {KEPT_CHARS_MAX} characters.",
+        )
     return text
 
 
@@ -482,7 +485,10 @@ def _with_transitions(rule: Rule, node: Node) -> Rule:
     if rule.days or rule.date_us:
         is_dated.add(bool(rule.date_us))
     if len(is_dated) > 1:
-        text = "Found mixed 'Date' and 'Days' based Expiration and Transition actions in lifecycle rule"
+        text = (
+            "Found mixed 'Date' and 'Days' based Expiration and Transition actions in "
+            "lifecycle rule"
+        )
         raise S3Error("InvalidRequest", text)
     return replace(rule, transitions=current, noncurrent_transitions=older)
 

@@ -12,8 +12,8 @@ from store import object_lock as rules
 from store.record import ObjectRecord
 
 NEEDS_SUM = (
-    "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock "
-    "parameters"
+    "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with "
+    "Object Lock parameters"
 )
 
 

@@ -70,7 +70,8 @@ async def create_upload(call: Call) -> Response:
     elif kind is not None:
         raise S3Error(
             "InvalidRequest",
-            "The x-amz-checksum-type header can only be used with the x-amz-checksum-algorithm header.",
+            "The x-amz-checksum-type header can only be used with the "
+            "x-amz-checksum-algorithm header.",
         )
     upload_id = call.env.random_bytes(upload.ID_DIGITS // 2).hex()
     draft = Draft(metadata.content_type(call.headers), attributes)
@@ -127,7 +128,8 @@ async def upload_part(call: Call) -> Response:
         raise S3Error(
             "InvalidRequest",
             "Checksum Type mismatch occurred, expected checksum Type: "
-            f"{expected.name.lower()}, actual checksum Type: {actual.name.lower() if actual else 'null'}",
+            f"{expected.name.lower()}, actual checksum Type: "
+            f"{actual.name.lower() if actual else 'null'}",
         )
 
     def finish(digest: BodyDigest) -> Draft:
@@ -158,7 +160,9 @@ async def _new_part(call: Call, number: int) -> ObjectName:
     existing_rows = await _rows(call, upload.part_prefix(upload_id, number))
     rank = max((upload.rank_of(row.name) for row in existing_rows), default=-1) + 1
     if rank > RANK_MAX:
-        raise S3Error("InvalidRequest", "This part was sent too often; begin the upload anew.")
+        raise S3Error(
+            "InvalidRequest", "This part was uploaded too many times; start a new multipart upload."
+        )
     nonce = call.env.random_bytes(5).hex()
     return call.name_of(upload.part_name(upload_id, number, rank, nonce), PARTS)
 
@@ -232,7 +236,7 @@ async def _store_copy(
 
     def finish(digest: BodyDigest) -> Draft:
         if digest.size != span.length:
-            raise S3Error("OperationAborted", "The source changed while it was copied.")
+            raise S3Error("OperationAborted", "The source object changed during the copy.")
         return Draft(kind, {}, part_of=of.where)
 
     return await call.store.put_object(where, source.read(*span), finish, policy=policy or "")

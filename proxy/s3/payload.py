@@ -73,9 +73,9 @@ class Payload:
             if len(mode) != 64 or not _HEX_DIGITS.issuperset(mode):
                 raise S3Error(
                     "InvalidArgument",
-                    "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-"
-                    "TRAILER, STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-"
-                    "PAYLOAD-TRAILER or a valid sha256 value.",
+                    "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, "
+                    "STREAMING-UNSIGNED-PAYLOAD-TRAILER, STREAMING-AWS4-HMAC-SHA256-PAYLOAD, "
+                    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 value.",
                 )
             self._sha256 = mode.lower()
         if self._decoder is None and self._announced is not None and self._announced.trailing:

@@ -153,8 +153,8 @@ def _key(form: Form) -> str:
     if template is None:
         raise S3Error(
             "InvalidArgument",
-            "Bucket POST must contain a field named 'key'.  If it is specified, please check the "
-            "order of the fields.",
+            "Bucket POST must contain a field named 'key'.  If it is specified, please check "
+            "the order of the fields.",
         )
     key = template.replace("${filename}", form.filename)
     if not key or "\0" in key:

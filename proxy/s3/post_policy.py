@@ -110,8 +110,8 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
     if missing:
         raise S3Error(
             "InvalidArgument",
-            "Bucket POST must contain a field named "
-            f"'{missing[0]}'.  If it is specified, please check the order of the fields.",
+            f"Bucket POST must contain a field named '{missing[0]}'.  If it is specified, "
+            "please check the order of the fields.",
         )
     if fields["x-amz-algorithm"] != sigv4.ALGORITHM:
         raise S3Error("InvalidArgument", "X-Amz-Algorithm only supports AWS4-HMAC-SHA256.")
@@ -127,7 +127,9 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
         )
     access_key, date, signed_region = parts[:3]
     if sigv4.parse_time(fields["x-amz-date"]) is None or fields["x-amz-date"][:8] != date:
-        raise S3Error("InvalidArgument", "X-Amz-Date is not valid or not that of the Credential.")
+        raise S3Error(
+            "InvalidArgument", "X-Amz-Date is invalid or does not match the date in the Credential."
+        )
     # Bypass the cache, because a form can carry any date.
     key = sigv4.signing_key.__wrapped__(secret or "unknown", date, signed_region, "s3")
     expected = hmac.digest(key, policy.encode(), "sha256").hex()

@@ -64,8 +64,8 @@ def copy_span(header: str, size: int) -> Span:
         raise invalid_argument(
             "x-amz-copy-source-range",
             header,
-            "The x-amz-copy-source-range value must be of the form bytes=first-last where first and "
-            "last are the zero-based offsets of the first and last bytes to copy",
+            "The x-amz-copy-source-range value must be of the form bytes=first-last where "
+            "first and last are the zero-based offsets of the first and last bytes to copy",
         )
     start, end = int(first), int(last)
     if end < start or end >= size:

@@ -370,5 +370,7 @@ def _selector(query: Mapping[str, str], method: str) -> str:
             "Conflicting query string parameters: " + ", ".join(sorted(selectors)),
         )
     if not selectors and "partNumber" in query and method == "PUT":
-        raise S3Error("InvalidArgument", "This operation does not accept a partNumber alone.")
+        raise S3Error(
+            "InvalidArgument", "This operation does not accept partNumber without uploadId."
+        )
     return selectors[0] if selectors else ""

@@ -156,7 +156,8 @@ def parse(message: Message) -> Signed | None:
             raise S3Error(
                 "InvalidArgument",
                 "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, "
-                "Signature query string parameter or the Authorization header should be specified",
+                "Signature query string parameter or the Authorization header should be "
+                "specified",
                 fields=(("ArgumentName", "Authorization"),),
             )
         return _parse_header(authorization, message.headers)

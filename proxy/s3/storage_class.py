@@ -50,9 +50,12 @@ def checked(configured: Policies, policies: Sequence[Policy]) -> Policies:
     policy_names = {name.lower() for policy in policies for name in (policy.name, *policy.aliases)}
     for name, policy in configured.items():
         if name == STANDARD:
-            text = "STANDARD has no storage policy of its own: it is that of the bucket"
+            text = "STANDARD cannot be mapped: it always uses the storage policy of the bucket"
         elif name not in IMMEDIATE:
-            text = f"{name!r} is no storage class that can be mapped: {', '.join(IMMEDIATE[1:])}"
+            text = (
+                f"{name!r} is not a storage class that can be mapped; valid classes: "
+                f"{', '.join(IMMEDIATE[1:])}"
+            )
         elif policy.lower() not in policy_names:
             names = ", ".join(candidate.name for candidate in policies)
             text = f"{name} is mapped to {policy!r}, but the storage policies are {names}"

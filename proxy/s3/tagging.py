@@ -63,8 +63,8 @@ def of_header(value: str) -> str:
             except UnicodeDecodeError:
                 raise S3Error(
                     "InvalidArgument",
-                    "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query "
-                    "parameters without tag name duplicates.",
+                    "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL "
+                    "query parameters without tag name duplicates.",
                 ) from None
     if any(key.lower().startswith("aws:") for key, _ in tags):
         raise S3Error("InvalidTag", "Your TagKey cannot be prefixed with aws:")

@@ -223,7 +223,8 @@ def completing(record: ObjectRecord, completion: Completion, instead_of: str = "
         return _draft(record, change | ({REPEATED: "true"} if completion.repeated else {}))
     if record.attributes.get(CHOSEN) != completion.chosen:
         raise S3Error(
-            "OperationAborted", "The upload is being completed with another list of parts."
+            "OperationAborted",
+            "The upload is already being completed with a different list of parts.",
         )
     return _draft(record, {})
 

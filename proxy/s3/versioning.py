@@ -91,14 +91,14 @@ async def put_bucket_versioning(call: Call) -> Response:
     if state == SUSPENDED and object_lock.BUCKET in record.attributes:
         raise S3Error(
             "InvalidBucketState",
-            "An Object Lock configuration is present on this bucket, so the versioning state cannot be "
-            "changed.",
+            "An Object Lock configuration is present on this bucket, so the versioning state "
+            "cannot be changed.",
         )
     if archive_of(record.attributes) is not None:
         raise S3Error(
             "InvalidBucketState",
-            "The bucket archives older versions in another container (X-Versions-Location); remove that "
-            "setting first.",
+            "The bucket archives older versions in another container (X-Versions-Location); "
+            "remove that setting first.",
         )
     await call.store.update_container(call.account, call.bucket, {ATTRIBUTE: state})
     return Response(200)

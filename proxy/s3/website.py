@@ -127,7 +127,10 @@ def encode_website(website: Website) -> str:
     """Encode a configuration as a bucket attribute. Raise InvalidRequest if too long."""
     text = msgspec.json.encode(website)
     if len(text) > KEPT_BYTES_MAX:
-        raise S3Error("InvalidRequest", f"The website takes more than {KEPT_BYTES_MAX} bytes.")
+        raise S3Error(
+            "InvalidRequest",
+            f"The website configuration exceeds the limit of {KEPT_BYTES_MAX} bytes.",
+        )
     return text.decode()
 
 
@@ -142,7 +145,7 @@ def _decoded(text: str) -> Website:
     try:
         return msgspec.json.decode(text, type=Website)
     except msgspec.MsgspecError as error:
-        raise Corrupt("BadWebsite", f"the website cannot be read: {error}") from None
+        raise Corrupt("BadWebsite", f"the website configuration cannot be read: {error}") from None
 
 
 # -- Wire format ----------------------------------------------------------------------------------
@@ -200,8 +203,8 @@ def _rules(node: Node) -> tuple[Rule, ...]:
         raise S3Error("MalformedXML")
     if len(rules_node.children) > RULES_MAX:
         text = (
-            f"{len(rules_node.children)} routing rules provided, the number of routing rules in a "
-            f"website configuration is limited to {RULES_MAX}."
+            f"{len(rules_node.children)} routing rules provided, the number of routing rules "
+            f"in a website configuration is limited to {RULES_MAX}."
         )
         raise S3Error("InvalidRequest", text)
     return tuple(_rule(child) for child in rules_node.children)
@@ -225,8 +228,8 @@ def _rule(node: Node) -> Rule:
     _check_children(condition, "KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
     if not condition.children:
         text = (
-            "Condition cannot be empty. To redirect all requests without a condition, the condition "
-            "element shouldn't be present."
+            "Condition cannot be empty. To redirect all requests without a condition, the "
+            "condition element shouldn't be present."
         )
         raise S3Error("InvalidRequest", text)
     status = condition.value("HttpErrorCodeReturnedEquals")
@@ -240,15 +243,18 @@ def _redirect(node: Node) -> Redirect:
     host, protocol = node.value("HostName") or "", node.value("Protocol")
     if protocol not in {None, "http", "https"}:
         text = (
-            "Invalid protocol, protocol can be http or https. If not defined the protocol will be "
-            "selected automatically."
+            "Invalid protocol, protocol can be http or https. If not defined the protocol "
+            "will be selected automatically."
         )
         raise S3Error("InvalidRequest", text)
     if host and not _HOST.fullmatch(host):
         raise S3Error("InvalidRequest", f"The HostName {host!r} cannot be part of a URL.")
     code = node.value("HttpRedirectCode")
     if code is not None and code not in map(str, REDIRECTS):
-        text = f"The provided HTTP redirect code ({code}) is not valid. Valid codes are 3XX except 300."
+        text = (
+            f"The provided HTTP redirect code ({code}) is not valid. Valid codes are 3XX "
+            "except 300."
+        )
         raise S3Error("InvalidRequest", text)
     key, prefix = node.value("ReplaceKeyWith"), node.value("ReplaceKeyPrefixWith")
     if key is not None and prefix is not None:

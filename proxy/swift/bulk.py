@@ -122,7 +122,7 @@ async def delete_large(call: Call) -> Response:
     Only the current version can be deleted this way.
     """
     if PARAMETER in call.params:
-        raise SwiftError(501, "Older versions are not deleted together with their segments.")
+        raise SwiftError(501, "An older version cannot be deleted together with its segments.")
     return await reported(call.header(b"accept"), 200, "delete", _delete_large(call))
 
 

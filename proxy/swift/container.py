@@ -216,7 +216,7 @@ async def _check_merged(call: Call, change: dict[str, str | None]) -> None:
     if block_of(attributes).block_acls and any(
         acl.is_public(change.get(key) or "") for key in (READ, WRITE)
     ):
-        raise SwiftError(403, "The public access block of the container refuses public ACLs.")
+        raise SwiftError(403, "The container's public access block does not allow public ACLs.")
 
 
 async def delete(call: Call) -> Response:

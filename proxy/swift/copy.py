@@ -78,7 +78,7 @@ async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> R
             if error.code != "SourceChanged":
                 raise
             source_object = await _source(call, where)
-    raise SwiftError(409, "The source keeps changing while it is copied.")
+    raise SwiftError(409, "The source object changed repeatedly during the copy.")
 
 
 async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject) -> Response:

@@ -22,8 +22,10 @@ HTML = ("Content-Type", "text/html; charset=UTF-8")
 TEXT = ("Content-Type", "text/plain; charset=UTF-8")
 
 EXPLANATIONS = {
-    400: "The server could not comply with the request since it is either malformed or otherwise "
-    "incorrect.",
+    400: (
+        "The server could not comply with the request since it is either malformed or otherwise "
+        "incorrect."
+    ),
     401: "This server could not verify that you are authorized to access the document you requested.",
     403: "Access was denied to this resource.",
     404: "The resource could not be found.",

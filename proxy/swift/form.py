@@ -86,7 +86,7 @@ class Form:
             return None
         while (end := self._buffer.find(b"\r\n\r\n")) < 0:
             if len(self._buffer) > HEAD_BYTES_MAX:
-                raise broken("the head of a part is too large")
+                raise broken("the headers of a form part are too large")
             await self._more()
         head, self._buffer = self._buffer[:end], self._buffer[end + 4 :]
         self._in_body = True
@@ -117,7 +117,7 @@ class Form:
     async def _more(self) -> None:
         chunk = await anext(self._chunks, None)
         if chunk is None:
-            raise broken("the form ends early")
+            raise broken("the form is truncated")
         self._buffer += chunk
 
 

@@ -46,7 +46,7 @@ def text_of(value: bytes) -> str:
     except UnicodeDecodeError:
         raise SwiftError(400, "Metadata must be valid UTF-8") from None
     if not text.isprintable() and any(ord(c) < 32 or ord(c) == 127 for c in text if c != "\t"):
-        raise SwiftError(400, "Header values must not hold control characters")
+        raise SwiftError(400, "Header values must not contain control characters")
     return text
 
 
@@ -56,7 +56,7 @@ def check_token(name: str) -> None:
     This matters for names that did not arrive as headers.
     """
     if name and not is_header_name(name):
-        raise SwiftError(400, "Metadata name is no header name")
+        raise SwiftError(400, "Metadata name is not a valid header name")
 
 
 def check_item(kind: str, name: str, value: bytes) -> None:

@@ -39,8 +39,9 @@ from store.record import BodyDigest, Draft, ObjectRecord, StoredObject
 from store.versions import ATTRIBUTE as VERSIONING
 
 MANIFEST_IS_FIXED = (
-    "POST cannot add, change or remove X-Object-Manifest in a versioned container, because that "
-    "changes the content of a stored version. Repeat the current value, or PUT a new version."
+    "POST cannot add, change or remove X-Object-Manifest in a versioned container, because "
+    "that changes the content of a stored version. Repeat the current value, or PUT a new "
+    "version."
 )
 
 # -- Headers --------------------------------------------------------------------------------------

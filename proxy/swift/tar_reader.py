@@ -131,7 +131,7 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
         except (zlib.error, OSError, EOFError, ValueError) as error:
             raise broken(str(error)) from None
     if not inflater.eof:
-        raise broken("the compressed stream ends early")
+        raise broken("the compressed stream is truncated")
 
 
 class Archive:
@@ -165,7 +165,7 @@ class Archive:
             elif info.type == tarfile.GNUTYPE_LONGNAME:
                 long_name = _text((await self._header_body(size)).rstrip(b"\0"))
             elif info.type == tarfile.GNUTYPE_SPARSE or _is_sparse(pax):
-                raise broken("it holds sparse files; make it without --sparse")
+                raise broken("the archive contains sparse files; create it without --sparse")
             elif info.type in FILES:
                 size = _size(pax.get("size"), size)
                 self._begin(size)
@@ -239,7 +239,7 @@ def _size(text: str | None, default: int) -> int:
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) < 20):
-        raise broken("a bad size in an extended header")
+        raise broken("invalid size in an extended header")
     return int(text)
 
 
@@ -251,11 +251,11 @@ def _pax_records(data: bytes) -> dict[str, str]:
         space = data.find(b" ", position, position + 20)
         digits = data[position:space] if space > 0 else b""
         if not digits.isdigit():
-            raise broken("a bad extended header")
+            raise broken("invalid extended header")
         end = position + int(digits)
         key, equals, value = data[space + 1 : end - 1].partition(b"=")
         if not equals or end > len(data) or end <= position:
-            raise broken("a bad extended header")
+            raise broken("invalid extended header")
         records[_text(key)] = _text(value)
         position = end
     return records

@@ -136,10 +136,15 @@ def check(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
     if has_versions and has_archive:
         raise SwiftError(
             400,
-            "Cannot enable object versioning on a container that is already using the legacy "
-            "versioned writes feature."
+            (
+                "Cannot enable object versioning on a container that is already using the "
+                "legacy versioned writes feature."
+            )
             if change.get(ATTRIBUTE)
-            else "Cannot set a location for older versions on a container that has object versioning.",
+            else (
+                "Cannot set a location for older versions on a container that has object "
+                "versioning."
+            ),
         )
 
 

@@ -161,9 +161,13 @@ async def _judge_volume(
         return wrong
     after = await _attempt(_go_on(volumes, name, long=long))
     if isinstance(after, str) or after is None:
-        return [f"volume {name} cannot go on: {after}"]
+        return [f"volume {name} is unusable after recovery: {after}"]
     content[0] = 7
-    return [] if np.array_equal(content, after) else [f"volume {name} changed when life went on"]
+    return (
+        []
+        if np.array_equal(content, after)
+        else [f"volume {name} changed unexpectedly when used after recovery"]
+    )
 
 
 def _violations(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:

@@ -170,7 +170,9 @@ class CrashObjects:
             await self._wait()
             if lost and self._chance.random() < 0.5:
                 self._land_late(number, change)
-                raise UnknownOutcome("UnknownOutcome", "nobody knows whether it took effect")
+                raise UnknownOutcome(
+                    "UnknownOutcome", "it is unknown whether the operation took effect"
+                )
             self._flying.pop(number)
             change.apply(self.world)
         except asyncio.CancelledError:
@@ -181,7 +183,9 @@ class CrashObjects:
         self.point()
         await self._wait()
         if lost:
-            raise UnknownOutcome("UnknownOutcome", "nobody knows whether it took effect")
+            raise UnknownOutcome(
+                "UnknownOutcome", "it is unknown whether the operation took effect"
+            )
 
     def _land_late(self, number: int, change: Change) -> None:
         """Apply an abandoned change after a random delay, or never."""

@@ -37,7 +37,7 @@ class Allowed(NamedTuple):
         for content in self.history[self.low : self.high + 1]:
             if np.array_equal(content, actual):
                 return None
-        return f"is none of the {self.high + 1 - self.low} contents it may have"
+        return f"matches none of the {self.high + 1 - self.low} allowed states"
 
 
 class Expected(NamedTuple):

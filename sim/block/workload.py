@@ -168,7 +168,7 @@ class Workload:
     async def _compare(self, name: str) -> None:
         content = await self._content(self._disks[name])
         if content is None or not np.array_equal(content, self._models[name].content):
-            self.wrong.append(f"volume {name} does not read what was written")
+            self.wrong.append(f"volume {name} does not return the data that was written")
 
     @staticmethod
     async def _content(disk: Disk) -> Content | None:
@@ -271,7 +271,10 @@ class Workload:
             if name in pair and number < newest:
                 member_content = contents[pair.index(name)]
                 if int(member_content.max()) < int(content.max()):
-                    self.wrong.append(f"the cut of {pair} has write {newest} without {number}")
+                    self.wrong.append(
+                        f"the group snapshot of {pair} contains write {newest} but not write "
+                        f"{number}"
+                    )
 
     # -- Attachments ------------------------------------------------------------------------------
 
@@ -286,7 +289,7 @@ class Workload:
         await rival
         await self._adopt(name, disk, model)
         if await self._lingers(old):
-            self.wrong.append(f"an attachment of {name} that was taken over flushed")
+            self.wrong.append(f"a superseded attachment of {name} flushed successfully")
 
     async def _adopt(self, name: str, disk: LogDisk, model: VolumeModel) -> None:
         self._disks[name] = disk

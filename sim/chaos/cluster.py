@@ -65,7 +65,7 @@ class LiveCluster:
 
     def __init__(self, root: Path, *, nodes: int, zones: int, devices: int = 2) -> None:
         if nodes < 3:
-            raise Refused("TooFewNodes", "a fault test needs three nodes at least")
+            raise Refused("TooFewNodes", "a fault test needs at least three nodes")
         self.root = root
         self.zones = zones
         self.device_count = devices
@@ -267,5 +267,5 @@ class LiveCluster:
         deadline = time.monotonic() + timeout_s
         while (health := await self.health()).silent:
             if time.monotonic() > deadline:
-                raise Unavailable("NotServing", f"{health.silent} devices do not answer")
+                raise Unavailable("NotServing", f"{health.silent} devices are not responding")
             await asyncio.sleep(0.2)

@@ -81,7 +81,7 @@ class LiveCloudUnderTest:
         reply = await client.call("GET", "?format=json", headers=headers)
         self.world.note("GET", ACCOUNT, reply.status, reply.json())
         if reply.status not in {200, 404}:
-            return [f"objects of backups cannot be listed: {reply.status}"]
+            return [f"cannot list backup objects: {reply.status}"]
         containers = reply.json() if reply.status == 200 else ()
         files = (self._installation.data / "scratch").rglob("*")
         return [
@@ -187,7 +187,7 @@ class LiveStage:
             took_s = time.monotonic() - began
             if not stuck or took_s > REST_S:
                 return took_s, stuck
-            self.place.world.note("not at rest:", *stuck)
+            self.place.world.note("operations still in progress:", *stuck)
             await asyncio.sleep(LOOK_S)
 
     async def clear(self) -> list[str]:

@@ -205,7 +205,7 @@ class Check:
                     return steady_s
             load.go()
             if took_s > self.wanted.whole_s:
-                self.say(f"  not whole after {took_s:.0f} s: {describe(health)}")
+                self.say(f"  not fully replicated after {took_s:.0f} s: {describe(health)}")
                 return None
 
     def _judge(
@@ -224,7 +224,7 @@ class Check:
         if verdict.undecided:
             result.history = "undecided"
         elif not verdict.valid:
-            result.failures.append(f"history: {verdict.key} cannot place {verdict.operation}")
+            result.failures.append(f"history: {verdict.key} cannot linearize {verdict.operation}")
         result.failures += load.wrong[:5]
         if load.wrong[5:]:
             result.failures.append(f"and {len(load.wrong) - 5} more")
@@ -232,7 +232,7 @@ class Check:
         if trouble.bounded and longest_s > self.wanted.window_s:
             result.failures.append(f"an operation took {longest_s:.1f} s")
         if tally.given_up:
-            result.failures.append(f"{tally.given_up} operations were given up")
+            result.failures.append(f"{tally.given_up} operations were abandoned")
         if result.whole_after_s is None and not result.failures:
             result.failures.append("not fully replicated in time")
 
@@ -271,8 +271,8 @@ async def stop(tasks: Sequence[asyncio.Task[None]]) -> None:
 def describe(health: Health) -> str:
     """Format the cluster's health counts as text."""
     return (
-        f"{health.silent} devices silent, {health.lacking} lacking, {health.misplaced} misplaced, "
-        f"{health.differing} with other registers"
+        f"{health.silent} devices unresponsive, {health.lacking} missing, {health.misplaced} "
+        f"misplaced, {health.differing} with differing registers"
     )
 
 

@@ -296,7 +296,7 @@ class Writer:
         if version is None:
             self._load.wrong.append(f"{bucket}/{name}: wrong bytes ({len(response.body)})")
         elif version not in possible:
-            problem = "is not there" if version == ABSENT else f"is version {version}"
+            problem = "is missing" if version == ABSENT else f"is version {version}"
             if version != ABSENT and possible == {ABSENT}:
                 problem += ", which was deleted"
             self._load.wrong.append(f"{bucket}/{name}: {problem}; possible are {sorted(possible)}")
@@ -325,7 +325,7 @@ class Writer:
             if possible == {ABSENT} and object_name in listed:
                 self._load.wrong.append(f"{bucket}/{object_name} is listed, but was deleted")
             elif ABSENT not in possible and object_name not in listed:
-                self._load.wrong.append(f"{bucket}/{object_name} is not listed, but is there")
+                self._load.wrong.append(f"{bucket}/{object_name} exists but is not listed")
 
     def _expect(self, response: Answer, statuses: tuple[int, ...], description: str) -> None:
         if response.status not in statuses:

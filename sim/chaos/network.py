@@ -54,7 +54,8 @@ class Network:
             self.stop()
             raise Refused(
                 "NoNamespaces",
-                f"several nodes on one machine need network namespaces, which this one does not allow: {error}",
+                "running several nodes on one machine requires network namespaces, which this "
+                f"machine does not allow: {error}",
             ) from None
 
     def add_node(self) -> int:
@@ -110,8 +111,10 @@ class Network:
         self._blocked |= fresh
         for source in {source for source, _ in fresh}:
             lines = [
-                f"neigh replace {self._place(target)} lladdr {NOWHERE} nud permanent dev "
-                f"{self._device(source)}"
+                (
+                    f"neigh replace {self._place(target)} lladdr {NOWHERE} nud permanent dev "
+                    f"{self._device(source)}"
+                )
                 for origin, target in sorted(fresh)
                 if origin == source
             ]

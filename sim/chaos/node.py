@@ -79,7 +79,7 @@ class LiveNode:
             for pid in pids:
                 kill(pid, signal.SIGKILL)
             if time.monotonic() > deadline:
-                raise Unavailable("NotDead", f"{self.name} does not die")
+                raise Unavailable("NotDead", f"{self.name} is still running after SIGKILL")
             time.sleep(0.01)
 
     def crash(self) -> None:
@@ -168,8 +168,8 @@ class LiveNode:
         rows = self.json("status")["processes"]
         port = next(row["ports"].get("metrics", 0) for row in rows if row["name"] == daemon)
         fetch = (
-            "import urllib.request as r;"
-            f"print(r.urlopen('http://127.0.0.1:{port}/metrics', timeout=5).read().decode())"
+            f"import urllib.request as r;print(r.urlopen('http://127.0.0.1:{port}/metrics', "
+            "timeout=5).read().decode())"
         )
         done = subprocess.run(
             self.network.command(self.number, sys.executable, "-c", fetch),

@@ -136,7 +136,7 @@ class Rebalance:
             if health.whole:
                 return
             if loop.time() > deadline:
-                raise Unavailable("NotWhole", "the cluster did not become whole")
+                raise Unavailable("NotWhole", "the cluster did not reach full replication")
 
     async def _quiet(self, load: Load) -> PhaseStats:
         """Measure the load without a rebalance, as a baseline."""
@@ -213,7 +213,9 @@ class Rebalance:
                     raise Unavailable("NotMoved", f"{stand.left_bytes} bytes have not moved")
                 await asyncio.sleep(POLL_S)
         if disturb is not None:
-            figures.failures.append("it was over before it could be disturbed: use more objects")
+            figures.failures.append(
+                "the rebalance finished before faults could be injected: use more objects"
+            )
         return foretold
 
     async def _disturb(self, figures: Figures, watch: RebalanceMonitor) -> None:
@@ -255,7 +257,7 @@ class Rebalance:
         if figures.moved_share > MOVED_MAX:
             say(f"{figures.moved_share:.3f} times the planned bytes moved")
         if figures.eta_error is not None and figures.eta_error > ETA_MAX:
-            say(f"the time foretold was wrong by {figures.eta_error:.0%}")
+            say(f"the estimated finish time was off by {figures.eta_error:.0%}")
         if tally.attempts_failed or tally.given_up:
             say(f"{tally.attempts_failed} requests failed")
         if figures.p99_ms > max(P99_FLOOR_MS, P99_MAX * figures.p99_quiet_ms):

@@ -127,7 +127,7 @@ class LiveVersionClient:
         if kind == h.GET and status == 200:
             operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
             if response.fields.get("etag", "").strip('"') != operation.value:
-                self.wrong.append(f"{operation.key}: the body is not the one its ETag names")
+                self.wrong.append(f"{operation.key}: the body does not match its ETag")
         elif kind == LIST and status == 200:
             rows = listed(response)
             operation.value = ",".join(row.etag for row in rows)
@@ -220,7 +220,7 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
             for row in left:
                 etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
-                    wrong.append(f"{key}: a version is not what was written")
+                    wrong.append(f"{key}: a version differs from the data written")
     return wrong
 
 

@@ -131,7 +131,7 @@ class LiveClient:
             if response.status == 200:
                 operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
                 if response.fields.get("etag", "").strip('"') != operation.value:
-                    self.wrong.append(f"{key}: the body is not the one its ETag names")
+                    self.wrong.append(f"{key}: the body does not match its ETag")
             elif response.status != 404:
                 return
             self._seen[key] = operation.value

@@ -46,7 +46,7 @@ class Unreliable:
             rng, faults = world.rng, world.faults
             chance = rng.random()
             if chance < faults.refuse:
-                raise Unavailable("NoAnswer", f"{self._name} does not answer")
+                raise Unavailable("NoAnswer", f"{self._name} is unreachable")
 
             async def work() -> Any:
                 await world.pause(f"{self._name} {verb}")
@@ -62,7 +62,7 @@ class Unreliable:
                 result = await work()
             await world.pause(f"{self._name} {verb}")
             if chance > 1 - faults.silent:
-                raise Unavailable("NoAnswer", f"{self._name} has not answered")
+                raise Unavailable("NoAnswer", f"{self._name} did not respond")
             return result
 
         return unreliable_call
@@ -190,19 +190,19 @@ class Agents:
     """Fake `computed.remote.Daemons`, which the simulation never needs to call."""
 
     async def log(self, host: str, server_id: str) -> bytes:
-        raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
+        raise Unavailable("NoAgent", f"{host} returns no data for {server_id}")
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
-        raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
+        raise Unavailable("NoAgent", f"{host} returns no data for {server_id}")
 
     def console(
         self, host: str, server_id: str, kind: str
     ) -> AbstractAsyncContextManager[ConsoleLine]:
-        raise Unavailable("NoAgent", f"{host} shows no {kind} of {server_id}")
+        raise Unavailable("NoAgent", f"{host} has no {kind} console for {server_id}")
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
         del user, password
-        raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
+        raise Unavailable("NoAgent", f"{host} returns no data for {server_id}")
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         """Raise Unavailable: simulated guests have no guest agent."""

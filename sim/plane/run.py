@@ -151,7 +151,7 @@ class Runner:
             self._site.data = data
             outcome = perform(self._site, play)
         except BaseException:
-            outcome = Outcome(play.name, ["the simulator broke: " + traceback.format_exc()])
+            outcome = Outcome(play.name, ["the simulator failed: " + traceback.format_exc()])
         with os.fdopen(writer, "wb") as out:
             out.write(msgspec.json.encode(outcome))
         shutil.rmtree(data, ignore_errors=True)
@@ -162,7 +162,7 @@ def _end(child: int, reader: int) -> Outcome:
         output = pipe.read()
     _, status = os.waitpid(child, 0)
     if not output:
-        return Outcome("", [f"the simulator broke: its process ended with {status}"])
+        return Outcome("", [f"the simulator failed: its process exited with {status}"])
     return msgspec.json.decode(output, type=Outcome)
 
 

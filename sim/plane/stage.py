@@ -62,7 +62,7 @@ class Stage:
         wrong = [f"stuck: {detail}" for detail in await self.rest()]
         wrong += self.judge.check(rules.RESTING) + await self._differences()
         hosts = self.site.hypervisors.values()
-        wrong += [f"no machine can be so: {detail}" for host in hosts for detail in host.refused]
+        wrong += [f"invalid machine state: {detail}" for host in hosts for detail in host.refused]
         if not (wrong or self.site.world.wrong):
             await self.clear()
             wrong = self.judge.left()

@@ -164,7 +164,7 @@ async def an_image_comes_before_a_guest(stage: Stage) -> None:
     attachment = {"volume_uuid": volume, "instance_uuid": server}
     status, _ = await user.ask("volume", "POST", "/attachments", {"attachment": attachment})
     if status < 400:
-        user.say("a volume was attached while it was given an image")
+        user.say("a volume was attached while it was being reimaged")
 
 
 async def one_port_one_server(stage: Stage) -> None:
@@ -362,7 +362,7 @@ async def extended_under_its_guest(stage: Stage) -> None:
     await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
     await user.rest()
     if user.one("SELECT size_gb FROM disk WHERE volume_id = ?", volume) != 4:
-        user.say("a guest does not know how large its disk is")
+        user.say("a guest was not notified of the new disk size")
 
 
 async def backups_beside_each_other(stage: Stage) -> None:
@@ -381,7 +381,7 @@ async def backups_beside_each_other(stage: Stage) -> None:
     for (reason,) in stage.judge.rows(
         "SELECT fail_reason FROM block_backup WHERE status = 'error'"
     ):
-        user.say(f"a backup was not made: {reason}")
+        user.say(f"a backup was not created: {reason}")
 
 
 async def quotas_of_what_grows(stage: Stage) -> None:
@@ -398,9 +398,9 @@ async def quotas_of_what_grows(stage: Stage) -> None:
         await user.act_on("compute", f"/servers/{server}", "resize", flavorRef="b")
     await user.rest()
     if user.one("SELECT sum(size) FROM block_volume WHERE name IS NULL") > 6:
-        user.say("a project has more gigabytes than it may")
+        user.say("a project exceeds its gigabytes quota")
     if user.one("SELECT count(*) FROM server WHERE flavor_id = 'b'") > 1:
-        user.say("a project has more cores than it may")
+        user.say("a project exceeds its cores quota")
 
 
 async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:

@@ -45,7 +45,7 @@ async def _url(service: Service, call: ApiRequest, row: Row, name: str) -> str:
     """Return a console URL, or an error message in Heat's format."""
     # Only the endpoint that received the request has checked the access rules.
     if call.identity.access_limited:
-        return "Cannot get console url: credentials with access rules ask the Compute API"
+        return "Cannot get console url: credentials with access rules must use the Compute API"
     path = f"{BASE}/servers/{quote(row['physical_id'], safe='')}/remote-consoles"
     body = {"remote_console": {"protocol": PROTOCOLS[name], "type": name}}
     status, response = await service.apps.ask(call, "POST", path, body, version="compute 2.6")

@@ -166,16 +166,21 @@ class Resources:
         async with self._database.write() as db:
             owner, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
-                raise StackFault(409, "ActionInProgress", f"{row['name']} is being worked on.")
+                raise StackFault(
+                    409, "ActionInProgress", f"{row['name']} has an action in progress."
+                )
             is_admins = kind_of(row["kind"], row["name"]).for_admins and admins_of(owner)
             if is_admins and not givers(call.identity, owner["project_id"]):
-                text = f"{row['name']} is an administrator's: another one would take its place"
+                text = (
+                    f"{row['name']} can only be marked by an administrator, because marking "
+                    "causes its replacement"
+                )
                 raise StackFault(403, "Forbidden", text)
             is_bad = call.body["mark_unhealthy"]
             if not is_bad and (row["action"], row["status"]) != (stacks.CHECK, stacks.FAILED):
                 return  # The resource is not marked as unhealthy.
             status = stacks.FAILED if is_bad else stacks.COMPLETE
-            reason = str(call.body.get("resource_status_reason") or "marked by its user")[:255]
+            reason = str(call.body.get("resource_status_reason") or "marked by the user")[:255]
             columns: Row = {"action": stacks.CHECK, "status": status, "reason": reason}
             columns["data"] = {**row["data"], "marked": is_bad}
             await rows.update(db, stacks.RESOURCES, row["id"], columns)
@@ -256,7 +261,7 @@ class Resources:
         async with self._database.together() as db:
             row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
             if row is None:
-                raise StackFault(404, "EntityNotFound", f"{resource['name']} has just gone.")
+                raise StackFault(404, "EntityNotFound", f"{resource['name']} was just deleted.")
             await self._apply_signal(
                 db, row, payload, "" if masked_reason == reason else masked_reason
             )
@@ -508,8 +513,8 @@ def _cancelled(row: Row, *, goes_back: bool) -> Row:
     text = f"Stack {row['action']} cancelled by user"
     if goes_back and retirement.is_committed(row):
         raise bad_request(
-            f"Cannot roll back stack {row['name']}: the update has succeeded and is deleting the "
-            "old resources. Wait for it to finish, or cancel it without rollback."
+            f"Cannot roll back stack {row['name']}: the update has succeeded and is deleting "
+            "the old resources. Wait for it to finish, or cancel it without rollback."
         )
     if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
         return {"action": stacks.ROLLBACK, "reason": text, "wanted": row["former"]}

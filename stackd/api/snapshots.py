@@ -109,7 +109,7 @@ class Snapshots:
         async with self._database.together() as db:
             stack, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
-                raise StackFault(409, "ActionInProgress", "The snapshot is still being taken.")
+                raise StackFault(409, "ActionInProgress", "The snapshot is still in progress.")
             if row["id"] == restore.of(stack["former"]).get("id"):
                 check_not_in_progress(stack)  # A rollback may still need this snapshot.
             if row["id"] == restore.of(stack["wanted"]).get("id"):
@@ -152,12 +152,15 @@ async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
     text_ = ""
     if is_amazon(stack["wanted"]["template"]):
-        text_ = "Snapshots of stacks in CloudFormation's language are not built"
+        text_ = "Snapshots of stacks with CloudFormation templates are not supported"
     for resource in await snapshots.all_in(db, stack["id"]):
         if resource["kind"].startswith(NOT_KEPT):
-            text_ = f"Snapshots of {resource['kind']} are not built: {resource['name']}"
+            text_ = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
         if resource["kind"] == "OS::Nova::Server" and creates_volumes(resource["properties"]):
-            text_ = f"Snapshots of volumes that are no resources are not built: {resource['name']}"
+            text_ = (
+                "Snapshots of volumes that are not stack resources are not supported: "
+                f"{resource['name']}"
+            )
     if text_:
         raise StackFault(501, "NotSupported", text_)
 

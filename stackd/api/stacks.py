@@ -111,7 +111,7 @@ def plainly(handler: Any) -> Any:
             return await handler(call)
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
-            text_ = f"something in it is not of the form that it must have ({type(error).__name__})"
+            text_ = f"a value in the request is not of the form expected ({type(error).__name__})"
             raise StackFault(400, "StackValidationFailed", text_) from error
 
     return wrapper
@@ -263,7 +263,10 @@ class Stacks:
         identity = call.identity
         name = str(body.get("stack_name") or "")
         if not NAME.fullmatch(name):
-            text_ = f"Invalid stack name {name[:80]} must contain only alphanumeric or _-. characters and start with a letter"
+            text_ = (
+                f"Invalid stack name {name[:80]} must contain only alphanumeric or _-. "
+                "characters and start with a letter"
+            )
             raise StackFault(400, "StackValidationFailed", text_)
         row = stacks.new_row(
             self._service,
@@ -405,7 +408,9 @@ class Stacks:
             former = row["former"] if is_changed and row["former"] else row["wanted"]
             is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
             if row["revision"] != before["revision"] or is_other:
-                raise StackFault(409, "ActionInProgress", f"Stack {row['name']} was just changed.")
+                raise StackFault(
+                    409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
+                )
             await exports.check_free(db, row, change.exported)
             now_us, body = self._service.now_us(), call.body
             # Until now, the stack existed only for review.
@@ -456,7 +461,9 @@ class Stacks:
             columns["wanted"] = {**row["wanted"], "removers": removers}
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
-                await snapshots.end(db, self._service, row, stacks.FAILED, "its stack is deleted")
+                await snapshots.end(
+                    db, self._service, row, stacks.FAILED, "its stack is being deleted"
+                )
             await change_owner(self._service, db, call, row)
             await stacks.enqueue(
                 db, self._service, await stacks.change(db, self._service, row, **columns)
@@ -479,7 +486,7 @@ class Stacks:
             row = await find_stack(db, call)
             check_not_in_progress(row)
             if row["owner_id"] is not None:
-                text_ = f"{row['name']} is within a stack: abandon that"
+                text_ = f"{row['name']} is within a stack: abandon the root stack instead"
                 raise StackFault(409, "ActionInProgress", text_)
             await exports.check_free(db, row)
             exported = await abandon_adopt.export_stack(db, row)
@@ -632,7 +639,8 @@ def check_rights(call: ApiRequest) -> None:
     identity = call.identity
     if identity.access_limited or identity.trust_id:
         text_ = (
-            "A stack needs a log-in of its own: credentials with access rules and trusts make none."
+            "This stack operation is not allowed with a trust or with credentials that have "
+            "access rules."
         )
         raise StackFault(403, "Forbidden", text_)
 
@@ -672,7 +680,9 @@ def _tags(value: Any) -> list[str]:
     if not isinstance(tags, list) or any(
         not isinstance(tag, str) or len(tag) > 80 or "," in tag for tag in tags
     ):
-        raise bad_request("Invalid tags: each is a text of at most 80 characters without a comma.")
+        raise bad_request(
+            "Invalid tags: each tag must be a string of at most 80 characters without a comma."
+        )
     return [tag for tag in tags if tag]
 
 

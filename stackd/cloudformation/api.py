@@ -137,17 +137,21 @@ class CloudFormation:
         if operation is None:
             if not action:
                 raise QueryFault("MissingAction", "the request has no Action")
-            text = f"The action {action[:80]} is not built or not valid for this web service."
+            text = f"The action {action[:80]} is not supported or not valid for this web service."
             raise QueryFault("InvalidAction", text)
         if call.identity.access_limited or not call.identity.project_id:
-            raise QueryFault("AccessDenied", "credentials with access rules open nothing here", 403)
+            raise QueryFault(
+                "AccessDenied",
+                "this API requires project-scoped credentials without access rules",
+                403,
+            )
         call.allow(operation.rule, of={"project_id": call.identity.project_id})
         action_params = {
             name: value for name, value in params.items() if SIGNED.fullmatch(name) is None
         }
         for name, value in action_params.items():
             if name not in operation.parameters and value not in ("", [], {}):
-                raise invalid(f"{name[:80]} is not built")
+                raise invalid(f"{name[:80]} is not supported")
         if url := action_params.get("TemplateURL"):
             action_params["TemplateBody"] = await self._fetched(call, str(url))
         try:
@@ -156,9 +160,7 @@ class CloudFormation:
             raise invalid(f"Template error: {error.message}") from None
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
-            raise invalid(
-                f"the request has not the form that it must have ({error!r:.80})"
-            ) from error
+            raise invalid(f"the request is malformed ({error!r:.80})") from error
         rendered = None if result is None else await render_outputs(self._service, call, result)
         return ApiResponse(answer(NAMESPACE, action, rendered, call.request_id), headers=(XML,))
 
@@ -462,7 +464,10 @@ class CloudFormation:
             async with self._database.read() as db:
                 row = await self._stack(db, call, params["StackName"])
                 if await hidden_parameters.may_derive_from_hidden(db, call, row):
-                    text = f"the template of {row['name']} may be made of hidden parameters"
+                    text = (
+                        f"the template of {row['name']} may contain values derived from "
+                        "hidden parameters"
+                    )
                     raise QueryFault("AccessDenied", text, 403)
             raw = row["wanted"]["template"]
         else:
@@ -527,11 +532,14 @@ class CloudFormation:
         """Handle CreateChangeSet, which previews an update or a new stack."""
         name, kind = str(params.get("ChangeSetName")), params.get("ChangeSetType") or "UPDATE"
         if SET_NAME.fullmatch(name) is None:
-            raise invalid("ChangeSetName must be letters, digits and hyphens, a letter first")
+            raise invalid(
+                "ChangeSetName must start with a letter and contain only letters, digits and "
+                "hyphens"
+            )
         if kind not in {"CREATE", "UPDATE"}:
-            raise invalid(f"a ChangeSetType of {str(kind)[:40]} is not built")
+            raise invalid(f"ChangeSetType {str(kind)[:40]} is not supported")
         if _is_true(params.get("IncludeNestedStacks")):
-            raise invalid("IncludeNestedStacks is not built")
+            raise invalid("IncludeNestedStacks is not supported")
         row = await self._reviewed(call, params, is_new=kind == "CREATE")
         body = self._request(params, row and _lent(call, row))
         if "OnStackFailure" in params:
@@ -586,7 +594,10 @@ class CloudFormation:
                     raise
                 return None
         if is_new and row["action"] != stacks.INIT:
-            text = f"Stack [{row['name']}] already exists and cannot be created again with the changeSet"
+            text = (
+                f"Stack [{row['name']}] already exists and cannot be created again with the "
+                "changeSet"
+            )
             raise invalid(text)
         return row
 
@@ -704,7 +715,7 @@ def _is_true(value: Any) -> bool:
 
 def _on_failure(value: Any) -> bool:
     if value not in FAILURES:
-        raise invalid(f"{str(value)[:40]} is not built: it is one of {', '.join(FAILURES)}")
+        raise invalid(f"{str(value)[:40]} is not supported: use one of {', '.join(FAILURES)}")
     return FAILURES[value]
 
 

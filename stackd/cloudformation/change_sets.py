@@ -56,7 +56,9 @@ async def insert(
         text = f"ChangeSet {name} cannot be created due to a mismatch with existing attribute Name"
         raise QueryFault("AlreadyExistsException", text)
     if len(existing) >= SETS_MAX:
-        raise QueryFault("LimitExceededException", f"a stack has {SETS_MAX} change sets at most")
+        raise QueryFault(
+            "LimitExceededException", f"a stack can have at most {SETS_MAX} change sets"
+        )
     size_bytes = quota.size_of([request, changes])
     await quota.check(db, stack["project_id"], size_bytes)
     row = {

@@ -59,7 +59,7 @@ def get_att(resolver: Resolver, raw: Any, location: str) -> Any:
     """Return a resource attribute, given as `Name.Attribute` or as a list."""
     path = raw.split(".") if isinstance(raw, str) else raw
     if not isinstance(path, list) or len(path) < 2:
-        raise TemplateFault("it needs a resource and one of its attributes", location)
+        raise TemplateFault("expected a resource name and an attribute name", location)
     rest = [resolver.value(part, location) for part in path[1:]]
     return (
         UNKNOWN
@@ -76,7 +76,7 @@ def _join_attribute_path(path: Sequence[Any]) -> list[Any]:
 def join(resolver: Resolver, raw: Any, location: str) -> Any:
     """Join the values of a list with a delimiter."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a delimiter and a list of values", location)
+        raise TemplateFault("expected a delimiter and a list of values", location)
     delimiter, items = resolver.text(raw[0], location), resolver.items(raw[1], location)
     if has_unknown([delimiter, items]):
         return UNKNOWN
@@ -94,7 +94,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
     if isinstance(raw, list) and len(raw) == 2:
         raw, variables = raw[0], resolver.value(raw[1], location)
     if not isinstance(raw, str) or not isinstance(variables, dict):
-        raise TemplateFault("it needs a text, or a text and a map of names", location)
+        raise TemplateFault("expected a string, or a string and a map of variables", location)
     pieces, at = [], 0
     for match in VARIABLE.finditer(raw):
         pieces.append(raw[at : match.start()])
@@ -122,7 +122,7 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
     raises TemplateFault instead.
     """
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a number and a list", location)
+        raise TemplateFault("expected an index and a list", location)
     which, collection = resolver.value(raw[0], location), resolver.value(raw[1], location)
     if UNKNOWN in (which, collection):
         return UNKNOWN
@@ -153,7 +153,7 @@ def heats_select(resolver: Resolver, raw: Any, location: str) -> Any:
 def split(resolver: Resolver, raw: Any, location: str) -> Any:
     """Split a string at a delimiter."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a delimiter and a text", location)
+        raise TemplateFault("expected a delimiter and a string", location)
     delimiter, text = resolver.text(raw[0], location), resolver.text(raw[1], location)
     if UNKNOWN in (delimiter, text):
         return UNKNOWN
@@ -171,7 +171,7 @@ def encode(resolver: Resolver, raw: Any, location: str) -> Any:
 def find_in_map(resolver: Resolver, raw: Any, location: str) -> Any:
     """Look up a value in the template's mappings."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs the name of a mapping and two keys", location)
+        raise TemplateFault("expected the name of a mapping and two keys", location)
     name, *keys = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (name, *keys):
         return UNKNOWN
@@ -193,7 +193,9 @@ def zones(resolver: Resolver, raw: Any, location: str) -> Any:
 def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
     """Split an address range into a number of subnets with the given host bits."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault("it needs a range, a count, and the bits of each", location)
+        raise TemplateFault(
+            "expected a CIDR block, a subnet count and the number of host bits", location
+        )
     block, count, *bits = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (block, count, *bits):
         return UNKNOWN
@@ -205,7 +207,7 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
         candidates = network.subnets(new_prefix=network.max_prefixlen - host_bits)
         subnets = [str(subnet) for subnet in itertools.islice(candidates, subnet_count)]
         if len(subnets) < subnet_count:
-            raise ValueError(f"{network} has not so many")
+            raise ValueError(f"{network} is too small for the requested number of subnets")
     except ValueError as error:
         raise TemplateFault(str(error), location) from None
     return subnets
@@ -214,14 +216,14 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
 def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs a condition and two values", location)
+        raise TemplateFault("expected a condition and two values", location)
     return resolver.value(raw[1 if resolver.holds(raw[0], location) else 2], location)
 
 
 def replace(resolver: Resolver, raw: Any, location: str) -> Any:
     """Replace names in a string with their values (Heat extension)."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a map of names and a text", location)
+        raise TemplateFault("expected a map of replacements and a string", location)
     names, text = resolver.value(raw[0], location), resolver.text(raw[1], location)
     if has_unknown([names, text]):
         return UNKNOWN
@@ -236,7 +238,7 @@ def replace(resolver: Resolver, raw: Any, location: str) -> Any:
 def members(resolver: Resolver, raw: Any, location: str) -> Any:
     """Convert `.member.0.Name=a` and `.member.0.Value=b` to a map (Heat extension)."""
     if not isinstance(raw, list) or len(raw) != 3:
-        raise TemplateFault("it needs the names of key and value, and a list", location)
+        raise TemplateFault("expected the names of the key and value fields, and a list", location)
     key, value, items = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (key, value, items):
         return UNKNOWN
@@ -256,7 +258,7 @@ def members(resolver: Resolver, raw: Any, location: str) -> Any:
 def facade(resolver: Resolver, raw: Any, location: str) -> Any:
     """Return data of this stack's resource in the parent stack (Heat extension)."""
     if not isinstance(raw, str) or raw not in FACADE:
-        raise TemplateFault(f"it is one of {', '.join(FACADE)}", location)
+        raise TemplateFault(f"expected one of {', '.join(FACADE)}", location)
     return resolver.scope.facade(FACADE[raw])
 
 
@@ -269,7 +271,7 @@ def import_value(resolver: Resolver, raw: Any, location: str) -> Any:
 def equals(resolver: Resolver, raw: Any, location: str) -> Any:
     """Return True if two values are equal, or equal as strings."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs two values", location)
+        raise TemplateFault("expected two values", location)
     first, other = (resolver.value(value, location) for value in raw)
     if has_unknown([first, other]):
         return UNKNOWN
@@ -278,14 +280,14 @@ def equals(resolver: Resolver, raw: Any, location: str) -> Any:
 
 def _conditions(raw: Any, location: str, most: int = 10) -> list[Any]:
     if not isinstance(raw, list) or not 1 <= len(raw) <= most:
-        raise TemplateFault(f"it needs a list of 1 to {most} conditions", location)
+        raise TemplateFault(f"expected a list of 1 to {most} conditions", location)
     return raw
 
 
 def _not_built(name: str) -> Function:
     def refuse(resolver: Resolver, raw: Any, location: str) -> Any:
         del resolver, raw
-        raise TemplateFault(f"the function {name} is not built", location, kind="NotSupported")
+        raise TemplateFault(f"the function {name} is not supported", location, kind="NotSupported")
 
     return refuse
 

@@ -57,7 +57,7 @@ def parsed(raw: Mapping[str, Any]) -> Template:
     version = _version(raw)
     for name in raw:
         if name in NOT_BUILT and raw[name]:
-            raise TemplateFault(f"{name} is not built", kind="NotSupported")
+            raise TemplateFault(f"{name} is not supported", kind="NotSupported")
         if name not in SECTIONS | NOT_BUILT:
             text = f"Invalid template property or properties [{name}]{nearest(str(name), SECTIONS)}"
             raise TemplateFault(text, kind="InvalidTemplateSection")
@@ -87,7 +87,7 @@ def _version(raw: Mapping[str, Any]) -> str:
     for name, version in VERSIONS.items():
         if name in raw:
             if str(raw[name]) != version:
-                text = f'"{str(raw[name])[:80]}" is not a supported value, {version} is'
+                text = f'"{str(raw[name])[:80]}" is not a supported value; use {version}'
                 raise TemplateFault(text, name, kind="InvalidTemplateVersion")
             return version
     return VERSIONS[AMAZON]
@@ -98,7 +98,7 @@ def _parameter(value: Any, location: str) -> dict[str, Any]:
     raw = section(value, location)
     for part in raw:
         if part not in PARAMETER_PARTS:
-            text = f'"{part}" is not a part of a parameter{nearest(str(part), PARAMETER_PARTS)}'
+            text = f'"{part}" is not a valid parameter key{nearest(str(part), PARAMETER_PARTS)}'
             raise TemplateFault(text, location, kind="InvalidSchemaError")
     schema: dict[str, Any] = {"type": _type(str(raw.get("Type")), location)}
     names = {"Default": "default", "Description": "description", "Label": "label"}
@@ -113,14 +113,14 @@ def _parameter(value: Any, location: str) -> dict[str, Any]:
 def _type(name: str, location: str) -> str:
     if name.startswith("AWS::SSM::"):
         raise TemplateFault(
-            f"parameters of type {name} are not built", location, kind="NotSupported"
+            f"parameters of type {name} are not supported", location, kind="NotSupported"
         )
     if name.startswith("AWS::"):  # The ID of an existing resource.
         return "string"
     if name.startswith("List<") and name.endswith(">"):
         return "comma_delimited_list"
     if name not in TYPES:
-        raise TemplateFault(f'"{name}" is none of the types {", ".join(TYPES)}', location)
+        raise TemplateFault(f'"{name}" is not one of the types {", ".join(TYPES)}', location)
     return TYPES[name]
 
 
@@ -162,19 +162,19 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     if version == VERSIONS[AMAZON] and not is_ours and NAME.fullmatch(name) is None:
         raise TemplateFault(f"Resource name {name[:80]} is non alphanumeric.", location)
     if "/" in name or not name:
-        raise TemplateFault("a resource's name may not be empty or hold a slash", location)
+        raise TemplateFault("a resource name must not be empty or contain a slash", location)
     if not isinstance(raw.get("Type"), str) or not raw["Type"]:
-        raise TemplateFault("it has no Type", location)
+        raise TemplateFault("Type is missing", location)
     for part in raw:
         if part in PARTS_NOT_BUILT and raw[part]:
-            raise TemplateFault(f"{part} is not built", location, kind="NotSupported")
+            raise TemplateFault(f"{part} is not supported", location, kind="NotSupported")
         if part not in PARTS | PARTS_NOT_BUILT:
-            text = f'"{part}" is not a part of a resource{nearest(str(part), PARTS)}'
+            text = f'"{part}" is not a valid resource key{nearest(str(part), PARTS)}'
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
     needs = raw.get("DependsOn") or []
     needs = [needs] if isinstance(needs, str) else needs
     if not isinstance(needs, list) or not all(isinstance(need, str) for need in needs):
-        raise TemplateFault("it must be a name or a list of names", f"{location}.DependsOn")
+        raise TemplateFault("expected a name or a list of names", f"{location}.DependsOn")
     return Definition(
         name,
         raw["Type"],
@@ -199,15 +199,15 @@ def _policy(raw: Mapping[str, Any], location: str) -> str:
         if policy not in POLICIES.values():
             is_aws_policy = policy == "RetainExceptOnCreate"
             text = (
-                f"{policy} is not built"
+                f"{policy} is not supported"
                 if is_aws_policy
-                else f'"{policy[:40]}" is none of Delete, Retain, Snapshot'
+                else f'"{policy[:40]}" is not one of Delete, Retain, Snapshot'
             )
             raise TemplateFault(
                 text, location, kind="NotSupported" if is_aws_policy else "ValidationError"
             )
     if other != deletion_policy:
-        text = "an UpdateReplacePolicy other than the DeletionPolicy is not built"
+        text = "an UpdateReplacePolicy that differs from the DeletionPolicy is not supported"
         raise TemplateFault(text, location, kind="NotSupported")
     return deletion_policy
 
@@ -216,10 +216,10 @@ def _output(name: str, value: Any) -> Output:
     location = f"Outputs.{name}"
     raw = section(value, location)
     if "Value" not in raw:
-        raise TemplateFault("it has no Value", location)
+        raise TemplateFault("Value is missing", location)
     for part in raw:
         if part not in {"Condition", "Description", "Export", "Value"}:
-            text = f'"{part}" is not a part of an output'
+            text = f'"{part}" is not a valid output key'
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
     export = section(raw.get("Export"), f"{location}.Export").get("Name")
     description = str(raw.get("Description") or "")

@@ -49,7 +49,7 @@ async def check_row_limit(db: Connection, table: sa.Table, most: int, **same: st
     """Raise Fault 403 if `most` rows with these column values already exist."""
     conditions = [table.c[name] == value for name, value in same.items()]
     if await rows.count(db, table, *conditions) >= most:
-        text = f"There are {most} {table.name.partition('_')[2]}s already: delete some."
+        text = f"The limit of {most} {table.name.partition('_')[2]}s has been reached: delete some."
         raise StackFault(403, "RequestLimitExceeded", text)
 
 

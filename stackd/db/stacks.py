@@ -183,7 +183,11 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
 def check_outermost(row: Row) -> None:
     """Raise Fault 409 for a nested stack. Only root stacks have jobs and accept changes."""
     if row["owner_id"] is not None:
-        raise StackFault(409, "ActionInProgress", f"{row['name']} is within a stack: change that")
+        raise StackFault(
+            409,
+            "ActionInProgress",
+            f"{row['name']} is within a stack: change the root stack instead",
+        )
 
 
 async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
@@ -259,7 +263,10 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
     at_it = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
     waiting = sa.select(RESOURCES.c.id).where(*at_it)
     table = deployment.deployment
-    columns = {"status": FAILED, "status_reason": "Nobody waits for it any more."}
+    columns = {
+        "status": FAILED,
+        "status_reason": "The operation was interrupted because the stack failed.",
+    }
     await rows.update_where(
         db, table, columns, table.c.id.in_(waiting), table.c.status == IN_PROGRESS
     )
@@ -270,7 +277,7 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
     await rows.update_where(db, RESOURCES, ended, *at_it, in_stack_action)
     for inner in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
         if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
-            text = f"Stack {inner['action']} cancelled: the stack around it has failed"
+            text = f"Stack {inner['action']} cancelled: the parent stack failed"
             changes = {"status": FAILED, "reason": text, "revision": inner["revision"] + 1}
             await change(db, service, inner, **changes)
             await break_off(db, service, inner["id"])

@@ -127,7 +127,7 @@ class ConvergePass(ReconcilePass):
         """Poll a resource. Return False if its deletion failed, which ends the pass."""
         await self._poll_resource(row)
         if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._timed_out():
-            await self._set_resource_status(row, status=FAILED, reason="its removal does not end")
+            await self._set_resource_status(row, status=FAILED, reason="deletion timed out")
         if row["action"] == DELETE and row["status"] == FAILED:
             await self._set_stack_status(FAILED, failure(DELETE, row, row["reason"]))
             return False
@@ -323,7 +323,9 @@ class ConvergePass(ReconcilePass):
         ) as error:  # Lists and maps inside properties are unvalidated user input.
             reraise_programming_error(error)
             log.warning("%s of %s: %r", name, self._stack["name"], error)
-            await self._refused(fresh, row, f"its properties are not of the form that {target} has")
+            await self._refused(
+                fresh, row, f"its properties are not of the form required by {target}"
+            )
 
     async def _create_or_update(
         self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
@@ -495,7 +497,7 @@ class ConvergePass(ReconcilePass):
                     columns = {
                         "action": CHECK,
                         "status": FAILED,
-                        "reason": "another takes its place",
+                        "reason": "the resource is being replaced",
                     }
                     await rows.update(db, RESOURCES, row["id"], columns)
                     self._done = True
@@ -639,7 +641,7 @@ class ConvergePass(ReconcilePass):
             reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._set_resource_status(
-                row, status=FAILED, reason="its properties are of no known form"
+                row, status=FAILED, reason="its properties are malformed"
             )
 
     # -- Deletion ---------------------------------------------------------------------------------
@@ -680,7 +682,7 @@ class ConvergePass(ReconcilePass):
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
                 await self._forget(row, stays=row["physical_id"] is not None)
             elif await self._is_paused_by_hook("pre-delete", row, row):
-                reason = "the hook pre-delete was not cleared in time"
+                reason = "the pre-delete hook was not cleared in time"
             else:
                 await self._begin_removal(kind_of(row["kind"], row["name"]), row)
         except NotFound:
@@ -688,7 +690,12 @@ class ConvergePass(ReconcilePass):
         # The resource is still in use, possibly only briefly.
         except (Conflict, Unavailable) as error:
             reason = error.message
-            log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], reason)
+            log.info(
+                "resource %s of stack %s cannot be deleted yet: %s",
+                row["name"],
+                self._stack["name"],
+                reason,
+            )
         except Refused as error:
             # After NeedsAdmin, the resource's health is unchanged.
             if not isinstance(error, NeedsAdmin):
@@ -738,9 +745,9 @@ class ConvergePass(ReconcilePass):
         try:
             is_copied = await kind.check_action_complete(self._task(row), SNAPSHOT)
         except NotFound as error:
-            raise Refused("Failed", f"its snapshot has gone: {error.message}") from None
+            raise Refused("Failed", f"its snapshot no longer exists: {error.message}") from None
         if not is_copied:
-            raise Conflict("Busy", "its snapshot is still being made")
+            raise Conflict("Busy", "its snapshot is still in progress")
 
     async def _forget(self, row: Row, *, stays: bool = False) -> None:
         """Delete the row of a resource that is gone or, with `stays`, is retained."""

@@ -30,7 +30,10 @@ TIMEOUT_MIN = 60
 TIME_SLICE_US = (
     1_000_000  # After this time, a pass starts no further batch, because its data is stale.
 )
-OWNER_HAS_NO_ROLE = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
+OWNER_HAS_NO_ROLE = (
+    "The stack owner no longer has a role in this project. Update or delete the stack as a "
+    "project member to take ownership."
+)
 ASKED = ("revision", "action", "status")
 STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
 
@@ -66,7 +69,7 @@ class ReconcilePass:
             except MALFORMED_VALUE_ERRORS as error:
                 reraise_programming_error(error)
                 log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
-                await self.abort(f"its template cannot be worked with ({type(error).__name__})")
+                await self.abort(f"its template is malformed ({type(error).__name__})")
         except Superseded:
             return True
         return self._done

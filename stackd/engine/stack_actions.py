@@ -122,7 +122,7 @@ class StackActionPass(ReconcilePass):
             reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._set_resource_status(
-                row, status=FAILED, reason="its properties are of no known form"
+                row, status=FAILED, reason="its properties are malformed"
             )
 
 

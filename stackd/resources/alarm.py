@@ -11,7 +11,7 @@ from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceT
 from stackd.resources.rest_resource import ApiKind, service_attributes
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
-URLS = Property("list", change=IN_PLACE, description="addresses that are told of the state")
+URLS = Property("list", change=IN_PLACE, description="URLs that are notified of the alarm state")
 COMMON = {
     "alarm_actions": URLS,
     "ok_actions": URLS,
@@ -111,7 +111,9 @@ class Composite(Alarm):
         validated = super().validate_properties(values, location)
         rule = validated["composite_rule"]
         if isinstance(rule, dict) and rule.keys() != {"operator", "rules"}:
-            raise TemplateFault("it takes an operator and rules", f"{location}.composite_rule")
+            raise TemplateFault(
+                "expected the keys operator and rules", f"{location}.composite_rule"
+            )
         return validated
 
     def ruled(self, values: Mapping[str, Any]) -> Any:

@@ -44,10 +44,10 @@ def parts(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str
     if value is UNKNOWN:
         return {}
     if not isinstance(value, dict):
-        raise TemplateFault("it must be a map", location)
+        raise TemplateFault("expected a map", location)
     for name in value:
         if name not in allowed_keys:
-            text = f"{name} is not built{nearest(str(name), tuple(allowed_keys))}"
+            text = f"{name} is not supported{nearest(str(name), tuple(allowed_keys))}"
             raise TemplateFault(text, location, kind="NotSupported")
     return value
 

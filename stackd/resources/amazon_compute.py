@@ -66,7 +66,7 @@ def fitting(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
     enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
     if not enough:
         raise Refused(
-            "NoFlavor", f"there is no flavor {instance_type[:80]}, nor one that is like it"
+            "NoFlavor", f"there is no flavor {instance_type[:80]} and no equivalent flavor"
         )
     return str(
         min(
@@ -92,7 +92,9 @@ class Instance(ResourceType):
         "BlockDeviceMappings": Property("list", change=REPLACE),
         "Volumes": Property("list", change=IN_PLACE),
         "UserData": Property(change=IN_PLACE),
-        "NovaSchedulerHints": Property("list", description="Key and Value of each", change=REPLACE),
+        "NovaSchedulerHints": Property(
+            "list", description="a list of Key and Value pairs", change=REPLACE
+        ),
         "Tags": TAGS,
         **not_built("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
         **not_built("RamDiskId", "Tenancy"),
@@ -128,7 +130,10 @@ class Instance(ResourceType):
         if validated["NetworkInterfaces"] and (
             validated["SubnetId"] or validated["SecurityGroupIds"]
         ):
-            text = "SubnetId and SecurityGroupIds are those of its NetworkInterfaces, if it has any"
+            text = (
+                "SubnetId and SecurityGroupIds cannot be combined with NetworkInterfaces; set "
+                "them on the interfaces"
+            )
             raise TemplateFault(text, location)
         return validated
 

@@ -53,7 +53,7 @@ class Vpc(ResourceType):
     attributes: ClassVar = {
         "VpcId": "",
         "CidrBlock": "",
-        "DefaultSecurityGroup": "the project's own, which admits its members",
+        "DefaultSecurityGroup": "the project's default security group, which allows traffic between its members",
     }
 
     async def create(self, task: ResourceContext) -> str:
@@ -232,7 +232,7 @@ async def default_network(task: ResourceContext) -> str | None:
         names = ", ".join(
             sorted(networks[network_id]["name"] or network_id for network_id in others)
         )
-        text = f"no subnet is named, and several networks could stand for the default VPC: {names}"
+        text = f"no subnet is specified, and several networks could be the default VPC: {names}"
         raise Refused("NoDefaultVpc", text)
     return others[0] if others else None
 
@@ -269,7 +269,7 @@ class SubnetRouteTableAssociation(ResourceType):
         subnet = await find_stack_resource(task, values["SubnetId"], SUBNET)
         table = await find_stack_resource(task, values["RouteTableId"], TABLE)
         if subnet["data"]["router"] != table["data"]["router"]:
-            raise Refused("OtherVpc", "the route table and the subnet are of different VPCs")
+            raise Refused("OtherVpc", "the route table and the subnet belong to different VPCs")
         return str(task.row["id"])
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -294,7 +294,7 @@ class Route(ResourceType):
         validated = super().validate_properties(values, location)
         ways = ("GatewayId", "InstanceId", "NetworkInterfaceId")
         if sum(validated[name] is not None for name in ways) != 1:
-            raise TemplateFault(f"it needs one of {', '.join(ways)}", location)
+            raise TemplateFault(f"exactly one of {', '.join(ways)} is required", location)
         return validated
 
     async def create(self, task: ResourceContext) -> str:
@@ -304,7 +304,10 @@ class Route(ResourceType):
         if values["GatewayId"]:
             await find_stack_resource(task, values["GatewayId"], GATEWAY)
             if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
-                text = "a gateway leads everywhere: its DestinationCidrBlock is 0.0.0.0/0"
+                text = (
+                    "a route to a gateway must be a default route: set DestinationCidrBlock "
+                    "to 0.0.0.0/0"
+                )
                 raise Refused("NotSupported", text)
             return str(task.row["id"])
         port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
@@ -425,7 +428,7 @@ class SecurityGroupIngress(Translated):
     def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
         group = values.get("GroupId") or values.get("GroupName")
         if not group:
-            raise TemplateFault("it needs a GroupId")
+            raise TemplateFault("GroupId is required")
         return {"protocol": "", **rule_of(values, self.direction), "security_group": group}
 
 

@@ -123,7 +123,7 @@ class Member(Instance):
 class Instances(AutoScalingGroup):
     """Base class for scaling groups of EC2 instances."""
 
-    attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
+    attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
 
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
         """Return the definition of new members, for `task.data`. Raises NotFound."""
@@ -267,10 +267,12 @@ class Policy(ScalingPolicy):
         "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS), change=IN_PLACE),
         "ScalingAdjustment": Property("number", required=True, change=IN_PLACE),
         "MinAdjustmentMagnitude": Property("integer", change=IN_PLACE),
-        "MinAdjustmentStep": Property("integer", description="its older name", change=IN_PLACE),
+        "MinAdjustmentStep": Property(
+            "integer", description="the legacy name of this property", change=IN_PLACE
+        ),
         "Cooldown": Property("number", default=0, change=IN_PLACE),
     }
-    attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
+    attributes: ClassVar = {"AlarmUrl": "the URL that triggers the policy"}
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling policy's."""

@@ -47,7 +47,7 @@ class AmazonStack(Nested):
     def wanted(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition, moving the template out of `task.data`."""
         if "template" not in task.data:
-            raise TemplateFault("its template is read when it is made")
+            raise TemplateFault("its template is not available until the resource is created")
         template = loaded(task.data.pop("template"))
         definition = self._inside(task, template, task.properties["Parameters"])
         if task.properties["TemplateURL"] in stacks.load_definition(task.stack["wanted"]).files:

@@ -144,7 +144,7 @@ class ResourceContext:
         """
         self._requests += 1
         if self._requests > REQUESTS_MAX:
-            text = f"it needs more than {REQUESTS_MAX} requests of other services"
+            text = f"the resource needs more than {REQUESTS_MAX} requests to other services"
             raise Refused("RequestLimitExceeded", text)
         if as_admin:
             await self.check_admins()
@@ -171,7 +171,8 @@ class ResourceContext:
         """Raise NeedsAdmin unless the stack may use administrator rights."""
         if not await self._is_admins():
             text = (
-                "only an administrator of this project can have it, in a stack of which all is his"
+                "only an administrator of this project can use this resource, and only in a "
+                "stack defined entirely by an administrator"
             )
             raise NeedsAdmin("Forbidden", text)
 
@@ -395,7 +396,7 @@ class ResourceType:
             NotFound: The type has no such document, which is the default.
         """
         del db, task
-        raise NotFound("NotFound", "there is nothing to read")
+        raise NotFound("NotFound", "the resource has no document to read")
 
     async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
         """Act on a signal, in the transaction that records it."""
@@ -437,7 +438,7 @@ def coerce_property(schema: Property, value: Any, location: str) -> Any:
         )
         return [coerce_property(item, part, f"{location}[{at}]") for at, part in enumerate(coerced)]
     if coerced in schema.unbuilt:
-        raise TemplateFault(f"{coerced} is not built", location, kind="NotSupported")
+        raise TemplateFault(f"{coerced} is not supported", location, kind="NotSupported")
     if schema.allowed and coerced not in schema.allowed:
         raise TemplateFault(f'"{coerced}" is not an allowed value {list(schema.allowed)}', location)
     if (schema.least is not None and coerced < schema.least) or (
@@ -464,7 +465,7 @@ def _parts(
                 else coerce_property(schemas[name], value, f"{location}.{name}")
             )
         elif value:
-            raise TemplateFault(f"{name} is not built", location, kind="NotSupported")
+            raise TemplateFault(f"{name} is not supported", location, kind="NotSupported")
     for name, schema in schemas.items():
         if schema.required and coerced.get(name) is None:
             raise TemplateFault(f"Property {name} not assigned", location)

@@ -51,11 +51,11 @@ class Container(ResourceType):
     }
     attributes: ClassVar = {
         "DomainName": "The host of the container.",
-        "RootURL": "The address of the container.",
-        "WebsiteURL": "The address of the container.",
-        "ObjectCount": "How many objects it had when its stack was last changed.",
-        "BytesUsed": "How large they were.",
-        "HeadContainer": "Its headers then.",
+        "RootURL": "The URL of the container.",
+        "WebsiteURL": "The URL of the container.",
+        "ObjectCount": "The number of objects at the last stack change.",
+        "BytesUsed": "The total size of the objects at the last stack change.",
+        "HeadContainer": "The container's headers at the last stack change.",
     }
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
@@ -63,11 +63,13 @@ class Container(ResourceType):
         validated = super().validate_properties(values, location)
         name = validated["name"]
         if name not in {None, UNKNOWN} and (not name or "/" in name or len(name.encode()) > 256):
-            raise TemplateFault("a container has a name of 1 to 256 bytes without /", location)
+            raise TemplateFault(
+                "a container name must be 1 to 256 bytes long and must not contain /", location
+            )
         meta = validated["X-Container-Meta"]
         for key, value in meta.items() if isinstance(meta, dict) else ():
             if not TOKEN.fullmatch(key) or f"{META}{key}".lower() == MARK.lower():
-                raise TemplateFault(f"{key[:80]!r} is no key of metadata", location)
+                raise TemplateFault(f"{key[:80]!r} is not a valid metadata key", location)
             _check_line(value, f"{location}.X-Container-Meta.{key}")
         for header in ACLS:
             _check_line(validated[header], f"{location}.{header}")
@@ -106,7 +108,7 @@ class Container(ResourceType):
             headers["If-None-Match"] = "*"
             if (await _request(task, "PUT", headers=headers)).status == 201:
                 return True
-        raise Refused("Exists", f"there is a container {task.id} already")
+        raise Refused("Exists", f"container {task.id} already exists")
 
     async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True. On a check action, raise Refused if the container is missing."""
@@ -183,7 +185,7 @@ def _is_ours(task: ResourceContext, head: Reply) -> bool:
 
 def _check_line(value: Any, location: str) -> None:
     if value is not UNKNOWN and not LINE.fullmatch(str(value)):
-        raise TemplateFault("it must be one line of text", location)
+        raise TemplateFault("the value must be a single line of text", location)
 
 
 def _line(value: Any) -> str:
@@ -220,11 +222,13 @@ class Bucket(Translated):
         for name, defaults in SO_ANYWAY.items():
             for part, value in parts(values.get(name) or {}, defaults, name).items():
                 if str(value).lower() != str(defaults[part]).lower():
-                    text = f"{part} {value} is not built"
+                    text = f"{part} {value} is not supported"
                     raise TemplateFault(text, name, kind="NotSupported")
         bucket = values.get("BucketName")
         if isinstance(bucket, str) and not BUCKET.fullmatch(bucket):
-            text = "a bucket has a name of 3 to 63 lower-case letters, digits, dots and hyphens"
+            text = (
+                "a bucket name must consist of 3 to 63 lower-case letters, digits, dots and hyphens"
+            )
             raise TemplateFault(text, "BucketName")
         return {"name": bucket}
 

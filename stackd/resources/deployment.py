@@ -46,9 +46,9 @@ class Deployment(Handle):
         ),
     }
     attributes: ClassVar = {
-        software_deployments.STDOUT: "what it has written",
-        software_deployments.STDERR: "what went wrong",
-        software_deployments.STATUS_CODE: "how it has ended",
+        software_deployments.STDOUT: "the standard output of the deployment",
+        software_deployments.STDERR: "the standard error of the deployment",
+        software_deployments.STATUS_CODE: "the exit status of the deployment",
     }
 
     async def create(self, task: ResourceContext) -> str:
@@ -270,9 +270,9 @@ class DeploymentGroup(ResourceGroup):
         "servers": Property("map", required=True, change=IN_PLACE),
     }
     attributes: ClassVar = {
-        "deploy_stdouts": "of each, by name",
-        "deploy_stderrs": "of each, by name",
-        "deploy_status_codes": "of each, by name",
+        "deploy_stdouts": "the value for each deployment, by server name",
+        "deploy_stderrs": "the value for each deployment, by server name",
+        "deploy_status_codes": "the value for each deployment, by server name",
     }
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:

@@ -94,7 +94,9 @@ class RandomString(ResourceType):
         ]
         requirements = requirements or [(CLASSES[values["sequence"] or "lettersdigits"], 1)]
         if sum(least for _, least in requirements) > size:
-            raise Refused("Refused", "length must not be smaller than all that is asked for")
+            raise Refused(
+                "Refused", "length must not be smaller than the sum of the character class minimums"
+            )
         random = task.service.env
         chosen = [
             character
@@ -131,7 +133,7 @@ class Value(ResourceType):
         "value": Property("any", required=True, change=IN_PLACE),
         "type": Property(allowed=TYPES, change=IN_PLACE),
     }
-    attributes: ClassVar = {"value": "what it was given"}
+    attributes: ClassVar = {"value": "the configured value"}
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert `value` to `type`, if that is set."""
@@ -194,7 +196,7 @@ class SoftwareConfig(ResourceType):
             if not await rows.delete(
                 db, table, table.c.id == task.id, table.c.project_id == project_id
             ):
-                raise NotFound("NotFound", "it has gone")
+                raise NotFound("NotFound", "the software config no longer exists")
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the config text."""
@@ -232,7 +234,10 @@ class SoftwareComponent(SoftwareConfig):
         ),
         **{name: SoftwareConfig.properties[name] for name in ("inputs", "outputs", "options")},
     }
-    attributes: ClassVar = {"configs": "all of them", "config": "the same in an object"}
+    attributes: ClassVar = {
+        "configs": "the list of configs",
+        "config": "the list of configs, wrapped in an object",
+    }
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate that each config has a tool and each action has at most one config."""
@@ -245,10 +250,14 @@ class SoftwareComponent(SoftwareConfig):
         ]
         actions = [action for config in configs for action in config["actions"]]
         if not actions or len(actions) > len(set(actions)):
-            raise TemplateFault("each action has one configuration", f"{location}.configs")
+            raise TemplateFault(
+                "each action must have exactly one configuration", f"{location}.configs"
+            )
         for config in configs:
             if config.keys() != {"actions", "config", "tool"}:
-                raise TemplateFault("each has actions, config and tool", f"{location}.configs")
+                raise TemplateFault(
+                    "each entry must have the keys actions, config and tool", f"{location}.configs"
+                )
         return {**validated, "configs": configs}
 
     def text(self, values: Mapping[str, Any]) -> str:

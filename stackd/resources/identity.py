@@ -152,7 +152,7 @@ class Holder(IdentityKind):
                 continue
             parts = {name for name, value in assignment.items() if value is not None}
             if parts not in ({"role", "project"}, {"role", "domain"}):
-                text = "each has a role, and either a project or a domain"
+                text = "each assignment must have a role and either a project or a domain"
                 raise TemplateFault(text, f"{location}.roles")
         return validated
 

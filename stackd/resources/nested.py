@@ -165,7 +165,7 @@ class Nested(ResourceType):
         async with task.service.database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, task.id)
         if row is None or row["deleted_us"]:
-            raise NotFound("NotFound", "the nested stack has gone")
+            raise NotFound("NotFound", "the nested stack no longer exists")
         return stacks.with_files(row, task.stack["wanted"]["files"])
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
@@ -292,10 +292,10 @@ class Stack(Nested):
         "parameters": Property("map", default={}, change=IN_PLACE),
         "timeout": Property("integer", change=IN_PLACE),
         "context": Property(
-            "map", default={}, description="region_name: this cloud's own", change=IN_PLACE
+            "map", default={}, description="region_name: must be the local region", change=IN_PLACE
         ),
     }
-    attributes: ClassVar = {"stack_name": "", "outputs": "all of them"}
+    attributes: ClassVar = {"stack_name": "", "outputs": "all outputs of the stack"}
 
     def check(self, properties: Mapping[str, Any], region: str) -> None:
         """Validate the template and require the local region.
@@ -306,12 +306,13 @@ class Stack(Nested):
         context = properties["context"]
         for name in context if isinstance(context, dict) else ():
             if name != "region_name":
-                raise TemplateFault(f"{name} is not built", "context", kind="NotSupported")
+                raise TemplateFault(f"{name} is not supported", "context", kind="NotSupported")
         requested_region = context.get("region_name") if isinstance(context, dict) else None
         if requested_region not in {None, UNKNOWN, region}:
             text = (
-                f'Cannot establish connection to Heat endpoint at region "{requested_region}" due to '
-                f'"public endpoint for orchestration service in {requested_region} region not found"'
+                f'Cannot establish connection to Heat endpoint at region "{requested_region}" '
+                f'due to "public endpoint for orchestration service in {requested_region} '
+                'region not found"'
             )
             raise TemplateFault(text, kind="NotSupported")
         try:
@@ -320,8 +321,8 @@ class Stack(Nested):
         except TemplateFault as error:
             reason = error.message.partition(GUESS)[0]
             text = (
-                f'Failed validating stack template using Heat endpoint at region "{region}" due to '
-                f'"ERROR: {reason}"'
+                f'Failed validating stack template using Heat endpoint at region "{region}" '
+                f'due to "ERROR: {reason}"'
             )
             raise TemplateFault(text) from None
 
@@ -344,7 +345,10 @@ class File(Nested):
     """Nested stack from a template file, with its properties as parameters."""
 
     any_property = True
-    attributes: ClassVar = {"outputs": "all of them", "OS::stack_id": "the stack's own id"}
+    attributes: ClassVar = {
+        "outputs": "all outputs of the nested stack",
+        "OS::stack_id": "the ID of the nested stack",
+    }
 
     def text(self, task: ResourceContext) -> str:
         """Return the template file's text. Raises TemplateFault if it is missing."""
@@ -399,10 +403,10 @@ class ResourceGroup(Nested):
         ),
     }
     attributes: ClassVar = {
-        "refs": "what stands for each",
-        "refs_map": "the same by name",
-        "attributes": "of an attribute, the values of all by name",
-        "removed_rsrc_list": "names that are not used any more",
+        "refs": "the reference IDs of the members",
+        "refs_map": "the reference IDs of the members, by member name",
+        "attributes": "the values of an attribute for all members, by member name",
+        "removed_rsrc_list": "names of removed members, which are not used again",
     }
 
     def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
@@ -413,14 +417,14 @@ class ResourceGroup(Nested):
         """
         values = task.properties
         if not 0 <= values["count"] <= GROUP_MAX:
-            raise Refused("Refused", f"count must be 0 to {GROUP_MAX}")
+            raise Refused("Refused", f"count must be between 0 and {GROUP_MAX}")
         return values["count"], values["resource_def"], values["index_var"], _removed(task)
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
         count, definition, mark, gone = self.members(task)
         if count * weight(definition) > RESULT_CHARS_MAX:
-            raise Refused("Refused", f"{count} of them are too much for one template")
+            raise Refused("Refused", f"{count} members produce too much data for one template")
         numbers = (str(number) for number in itertools.count() if str(number) not in gone)
         names = list(itertools.islice(numbers, count))
         return {name: _numbered(definition, mark, name) for name in names}
@@ -622,7 +626,7 @@ def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
                     AMAZONS.get(part, part): _seconds(value) for part, value in aws_settings.items()
                 }
         elif name not in {ROLLING, BATCH}:
-            raise TemplateFault(f"{name} is not built", location, kind="NotSupported")
+            raise TemplateFault(f"{name} is not supported", location, kind="NotSupported")
         policy[BATCH if name == BATCH else ROLLING] = coerce_property(
             BATCHES, settings, f"{location}.{name}"
         )

@@ -447,7 +447,7 @@ class SecurityGroupRule(NetworkKind):
     properties: ClassVar = {
         "security_group": Property(required=True, change=REPLACE, refers="security_group"),
         **replacing(RULE),
-        "protocol": Property(default="tcp", description="empty: all of them", change=REPLACE),
+        "protocol": Property(default="tcp", description="empty means all", change=REPLACE),
         "remote_group": Property(change=REPLACE, refers="security_group"),
     }
 

@@ -22,7 +22,7 @@ class Flavor(ApiKind):
     }
     left_out: ClassVar = frozenset({"extra_specs", "tenants"})
     told_as: ClassVar = {"is_public": "os-flavor-access:is_public"}
-    attributes: ClassVar = {"is_public": "whether all projects have it", "extra_specs": ""}
+    attributes: ClassVar = {"is_public": "whether all projects can use it", "extra_specs": ""}
     properties: ClassVar = {
         "name": Property(change=REPLACE),
         "flavorid": Property(change=REPLACE),
@@ -35,7 +35,7 @@ class Flavor(ApiKind):
         "extra_specs": Property("map", default={}, change=IN_PLACE),
         "is_public": Property("boolean", default=True, change=REPLACE),
         "tenants": Property(
-            "list", default=[], change=IN_PLACE, description="projects that have it"
+            "list", default=[], change=IN_PLACE, description="projects that can use it"
         ),
     }
 

@@ -15,7 +15,7 @@ from stackd.resources.rest_resource import ApiKind
 
 def limits(*names: str) -> dict[str, Property]:
     """Return the property schemas for a project and the named limits."""
-    limit = Property("integer", change=IN_PLACE, least=-1, description="-1: as much as there is")
+    limit = Property("integer", change=IN_PLACE, least=-1, description="-1 means unlimited")
     return {
         "project": Property(required=True, change=REPLACE, refers="project"),
         **dict.fromkeys(names, limit),
@@ -35,7 +35,7 @@ class Quota(ApiKind):
         """Validate the properties, requiring at least one limit."""
         validated = super().validate_properties(values, location)
         if all(value is None for name, value in validated.items() if name != "project"):
-            raise TemplateFault("it needs a limit", location)
+            raise TemplateFault("at least one limit is required", location)
         return validated
 
     async def _limit(self, task: ResourceContext, name: str) -> None:

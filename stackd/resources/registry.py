@@ -126,7 +126,7 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
     if definition.external_id is not None:
         # Only these types have a service that verifies ownership.
         if not isinstance(kind, (ApiKind, heat.TestResource)):
-            text = f"external_id is not built for {target}"
+            text = f"external_id is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         return (
             OUTSIDE,
@@ -138,7 +138,10 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
     validated = kind.validate_properties(values, f"{location}.properties")
     if definition.deletion_policy == "Snapshot" and not kind.supports_snapshot(validated):
-        text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
+        text = (
+            '"Snapshot" deletion policy not supported: it applies only to volumes, and to '
+            "servers that boot from an image and delete no volume on termination"
+        )
         raise TemplateFault(text, f"{location}.deletion_policy")
     if isinstance(kind, nested.Stack):
         kind.check(validated, design.region)
@@ -154,7 +157,7 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
             }
     if definition.update_policy:
         if not isinstance(kind, nested.ResourceGroup):
-            text = f"update_policy is not built for {target}"
+            text = f"update_policy is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         policy = design.value(definition.update_policy, f"{location}.update_policy")
         validated[nested.POLICY] = nested.checked_policy(policy, f"{location}.update_policy")
@@ -206,7 +209,9 @@ def check(
     for location, name, attribute in _attribute_references(design):
         is_output = location.startswith("outputs.")
         if attribute == CONSOLES and not is_output:
-            raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", location)
+            raise TemplateFault(
+                f"{CONSOLES} expire within minutes and can only be used in stack outputs", location
+            )
         if name not in design.resources or name in warnings:
             continue
         target = design.environment.type_of(name, design.resources[name].type)
@@ -253,7 +258,10 @@ def _check_attribute(
     elif kind.any_attribute:
         return
     if attribute not in available and not attribute.startswith("resource."):
-        text = f"The Referenced Attribute ({name} {attribute}) is incorrect.{nearest(attribute, available)}"
+        text = (
+            f"The Referenced Attribute ({name} {attribute}) is "
+            f"incorrect.{nearest(attribute, available)}"
+        )
         raise TemplateFault(text, location, kind="InvalidTemplateAttribute")
 
 
@@ -310,8 +318,8 @@ def check_supported(
     ]
     if rejected:
         message = (
-            f"Update to properties {', '.join(rejected)} of {name} ({type_name}) is not supported. "
-            "Revert the change, or rename the resource to replace it."
+            f"Update to properties {', '.join(rejected)} of {name} ({type_name}) is not "
+            "supported. Revert the change, or rename the resource to replace it."
         )
         raise UnsupportedUpdate(message, kind="NotSupported")
 

@@ -14,7 +14,7 @@ from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 
 def service_attributes(*names: str) -> dict[str, str]:
     """Declare attributes that have the same names as in the backing service."""
-    return dict.fromkeys(names, "as its service shows it")
+    return dict.fromkeys(names, "as reported by the backing service")
 
 
 class ApiKind(ResourceType):
@@ -97,7 +97,7 @@ class ApiKind(ResourceType):
     def why(self, current: Mapping[str, Any]) -> str:
         """Return the service's failure message, or else describe the status."""
         fault = current.get("fault") or {}
-        return str(fault.get("message") or f"it is in status {current['status']}")
+        return str(fault.get("message") or f"the resource is in status {current['status']}")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return current values of the scalar, updatable properties that the template sets."""
@@ -117,7 +117,7 @@ class ApiKind(ResourceType):
     async def remove(self, task: ResourceContext) -> None:
         """Delete the resource. Raises Conflict while another operation is in progress."""
         if self.held and (status := (await self.seen(task))["status"]) in self.held:
-            raise Conflict("Busy", f"it is in status {status}")
+            raise Conflict("Busy", f"the resource is in status {status}")
         await self.ask(task, "DELETE", f"{self.path}/{task.id}")
 
     async def is_deleted(self, task: ResourceContext) -> bool:

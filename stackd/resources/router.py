@@ -117,7 +117,7 @@ class RouterInterface(NetworkKind):
             address["subnet_id"] for port in legs for address in port["fixed_ips"]
         }
         if value not in attached_ids:
-            raise NotFound("NotFound", f"the router has no leg with {name} {value}")
+            raise NotFound("NotFound", f"the router has no interface with {name} {value}")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the interface is missing."""
@@ -236,7 +236,7 @@ class RouterGateway(NetworkKind):
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the router has a different gateway or none."""
         if not await self._has(task):
-            raise NotFound("NotFound", "the router has another gateway, or none")
+            raise NotFound("NotFound", "the router has a different external gateway or none")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the gateway is missing."""
@@ -327,7 +327,7 @@ class FloatingIPAssociation(NetworkKind):
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the floating IP no longer maps to the target port."""
         if (await self.seen(task))["port_id"] != self.port(task):
-            raise NotFound("NotFound", "the address leads elsewhere")
+            raise NotFound("NotFound", "the floating IP is no longer associated with the port")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the port that the floating IP currently maps to."""

@@ -42,10 +42,10 @@ class AutoScalingGroup(ResourceGroup):
     }
     attributes: ClassVar = {
         "current_size": "",
-        "outputs_list": "of an attribute, the values of all",
-        "outputs": "the same by the members' names",
-        "refs": "what stands for each",
-        "refs_map": "the same by name",
+        "outputs_list": "the values of an attribute for all members",
+        "outputs": "the values of an attribute for all members, by member name",
+        "refs": "the reference IDs of the members",
+        "refs_map": "the reference IDs of the members, by member name",
     }
 
     def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
@@ -56,7 +56,9 @@ class AutoScalingGroup(ResourceGroup):
             return validated
         if not 0 <= least <= most <= GROUP_MAX:
             raise TemplateFault(
-                f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", path
+                "MinSize can not be greater than MaxSize, and MaxSize can not be greater than "
+                f"{GROUP_MAX}",
+                path,
             )
         desired_capacity = validated["desired_capacity"]
         if desired_capacity is not None and not least <= desired_capacity <= most:
@@ -113,7 +115,10 @@ class ScalingPolicy(Handle):
         "min_adjustment_step": Property("integer", least=0, change=IN_PLACE),
         "cooldown": Property("number", default=0, change=IN_PLACE),
     }
-    attributes: ClassVar = {"alarm_url": "where to ask for it", "signal_url": "the same"}
+    attributes: ClassVar = {
+        "alarm_url": "the URL that triggers the policy",
+        "signal_url": "the same",
+    }
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Return the signal URL as both `alarm_url` and `signal_url`."""
@@ -193,7 +198,7 @@ def _check_rest(owner: Row) -> None:
     alarm cannot revive them.
     """
     if owner["status"] == stacks.IN_PROGRESS:
-        raise Refused("ActionInProgress", f"{owner['name']} is just being changed")
+        raise Refused("ActionInProgress", f"{owner['name']} is currently being changed")
     is_half_restored = restore.of(owner["wanted"]).get("mark")
     if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")

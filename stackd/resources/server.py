@@ -162,18 +162,16 @@ class Server(ApiKind):
         "admin_pass": Property(change=IN_PLACE),
         "diskConfig": Property(allowed=("AUTO", "MANUAL"), change=REPLACE),
         "tags": Property("list", change=IN_PLACE),
-        "personality": Property(
-            "map", description="texts by the paths of their files", change=REPLACE
-        ),
+        "personality": Property("map", description="file contents by path", change=REPLACE),
         **not_built("admin_user", "deployment_swift_data", "reservation_id"),
     }
     attributes: ClassVar = {
-        "addresses": "by the network's name and by its id, with the ports' ids",
-        "networks": "plain addresses in the same way",
-        "first_address": "the first address that it has",
+        "addresses": "addresses with their port IDs, by network name and network ID",
+        "networks": "plain IP addresses, by network name and network ID",
+        "first_address": "the first IP address of the server",
         "accessIPv4": "",
         "accessIPv6": "",
-        "console_urls": "`novnc` and `serial`, made for who asks for an output",
+        "console_urls": "`novnc` and `serial` console URLs, created when an output is requested",
         "instance_name": "",
         "name": "",
         "tags": "",
@@ -192,10 +190,16 @@ class Server(ApiKind):
             _allocated(known_networks)
             and sum(bool(part) for entry in known_networks for part in entry.values()) > 1
         ):
-            raise TemplateFault("allocate_network says all of its networks", f"{path}.networks")
+            raise TemplateFault(
+                "allocate_network cannot be combined with other network settings",
+                f"{path}.networks",
+            )
         has_groups = validated["security_groups"] and validated["security_groups"] is not UNKNOWN
         if has_groups and any(map(_is_port, known_networks)):
-            text = "Cannot define the following properties at the same time: security_groups, networks/port"
+            text = (
+                "Cannot define the following properties at the same time: security_groups, "
+                "networks/port"
+            )
             raise TemplateFault(text, path, kind="ResourcePropertyConflict")
         return validated
 
@@ -476,7 +480,10 @@ class Server(ApiKind):
         if (await self.seen(task))["status"] in self.failed:
             policy = task.row["deletion_policy"]
             if policy != "Delete" and (task.row["action"], task.row["status"]) != (CREATE, FAILED):
-                text = f"its server has failed and holds its ports; the deletion policy is {policy}, so mend or delete it yourself"
+                text = (
+                    "the failed server still holds its ports and its deletion policy is "
+                    f"{policy}; repair or delete the server manually"
+                )
                 raise Refused("Refused", text)
             with contextlib.suppress(Conflict):
                 await self.remove(task)
@@ -577,7 +584,7 @@ class Server(ApiKind):
             return
         server = await self.seen(task)
         if doing := server["OS-EXT-STS:task_state"]:
-            raise Unavailable("Busy", f"it is in task state {doing}")
+            raise Unavailable("Busy", f"the server is in task state {doing}")
         if action == SNAPSHOT:
             await self._snapshot(task)
         elif server["status"] != ACTED[action]:
@@ -735,7 +742,10 @@ class KeyPair(ApiKind):
         "type": Property(allowed=("ssh", CERTIFICATE), change=REPLACE),
         **not_built("user"),
     }
-    attributes: ClassVar = {"public_key": "", "private_key": "if it was made and is kept"}
+    attributes: ClassVar = {
+        "public_key": "",
+        "private_key": "available if the key was generated and saved",
+    }
 
     async def prepare(self, task: ResourceContext) -> None:
         """Generate a key pair if the template provides no public key."""
@@ -774,7 +784,7 @@ class KeyPair(ApiKind):
         A different owner may have an unrelated key pair with the same name.
         """
         if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
-            raise NotFound("NotFound", "it is another user's")
+            raise NotFound("NotFound", "the key pair belongs to another user")
         await super().remove(task)
 
     async def tell(self, task: ResourceContext) -> dict[str, Any]:
@@ -807,7 +817,7 @@ class ServerGroup(ApiKind):
         """Create the group with exactly one policy and optional rules."""
         properties = task.properties
         if len(properties["policies"]) != 1:
-            raise Refused("Refused", "a group has one policy")
+            raise Refused("Refused", "a group must have exactly one policy")
         body = {
             "name": properties["name"] or task.generated_name(),
             "policy": properties["policies"][0],

@@ -17,12 +17,17 @@ _NEEDING = {  # Keyed by the service, or service extension, whose presence Heat 
     "Magnum": "BayModel Cluster ClusterTemplate",
     "Manila": "SecurityService Share ShareNetwork ShareType",
     "Mistral": "CronTrigger ExternalResource Workflow",
-    "Neutron": "AddressScope Firewall FirewallPolicy FirewallRule IKEPolicy IPsecPolicy"
-    " IPsecSiteConnection L2Gateway L2GatewayConnection PortChain PortPairGroup"
-    " QoSBandwidthLimitRule QoSDscpMarkingRule QoSMinimumBandwidthRule QoSMinimumPacketRateRule"
-    " QoSPolicy RBACPolicy Segment TaaS::TapFlow TaaS::TapService Trunk VPNService",
-    "Octavia": "AvailabilityZone AvailabilityZoneProfile Flavor FlavorProfile HealthMonitor"
-    " L7Policy L7Rule Listener LoadBalancer Pool PoolMember Quota",
+    "Neutron": (
+        "AddressScope Firewall FirewallPolicy FirewallRule IKEPolicy IPsecPolicy "
+        "IPsecSiteConnection L2Gateway L2GatewayConnection PortChain PortPairGroup "
+        "QoSBandwidthLimitRule QoSDscpMarkingRule QoSMinimumBandwidthRule "
+        "QoSMinimumPacketRateRule QoSPolicy RBACPolicy Segment TaaS::TapFlow TaaS::TapService "
+        "Trunk VPNService"
+    ),
+    "Octavia": (
+        "AvailabilityZone AvailabilityZoneProfile Flavor FlavorProfile HealthMonitor L7Policy "
+        "L7Rule Listener LoadBalancer Pool PoolMember Quota"
+    ),
     "Trove": "Cluster Instance",
     "Zaqar": "MistralTrigger Queue SignedQueueURL Subscription",
     "Zun": "Container",
@@ -41,8 +46,10 @@ _OTHERS = {
     "OS::Magnum": "Bay",
     "OS::Metering": "Alarm",
     "OS::Monasca": "AlarmDefinition Notification",
-    "OS::Neutron": "FlowClassifier HealthMonitor LoadBalancer MeteringLabel MeteringRule"
-    " NetworkGateway Pool PoolMember PortPair",
+    "OS::Neutron": (
+        "FlowClassifier HealthMonitor LoadBalancer MeteringLabel MeteringRule NetworkGateway Pool "
+        "PoolMember PortPair"
+    ),
     "OS::Neutron::LBaaS": "HealthMonitor L7Policy L7Rule Listener LoadBalancer Pool PoolMember",
     "OS::Sahara": "Cluster ClusterTemplate DataSource ImageRegistry Job JobBinary NodeGroupTemplate",
     "OS::Senlin": "Cluster Node Policy Profile Receiver",
@@ -59,7 +66,12 @@ OTHERS = frozenset(f"{first}::{noun}" for first, nouns in _OTHERS.items() for no
 def check(name: str, path: str) -> None:
     """Raise TemplateFault if `name` is an unimplemented Heat resource type."""
     if name in SERVICES:
-        text = f"HEAT-E{ERROR_CODE} Service {SERVICES[name]} is not available for resource type {name}, reason: it is not built"
+        text = (
+            f"HEAT-E{ERROR_CODE} Service {SERVICES[name]} is not available for resource type "
+            f"{name}, reason: the service is not supported"
+        )
         raise TemplateFault(text, path, kind=UNAVAILABLE)
     if name in OTHERS:
-        raise TemplateFault(f"The Resource Type ({name}) is not built.", path, kind="NotSupported")
+        raise TemplateFault(
+            f"The Resource Type ({name}) is not supported.", path, kind="NotSupported"
+        )

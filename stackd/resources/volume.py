@@ -156,7 +156,7 @@ class Volume(ApiKind):
             return
         volume = await self.seen(task)
         if volume["status"] == "backing-up":
-            raise Unavailable("Busy", "it is in status backing-up")
+            raise Unavailable("Busy", "the volume is in status backing-up")
         body = {"volume_id": task.id, "name": task.generated_name(), "force": True}
         backup_id = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
@@ -248,7 +248,9 @@ class VolumeAttachment(ApiKind):
                 and server in resource_row["properties"].values()
                 for resource_row in now
             ):
-                raise NotFound("NotFound", "it has been attached anew")
+                raise NotFound(
+                    "NotFound", "the volume has been attached again by the replacement resource"
+                )
         volume = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
         if volume["volume"]["status"] == "detaching":
             raise Conflict("Busy", "the volume is still being detached")

@@ -55,10 +55,10 @@ class Handle(ResourceType):
         )
     }
     attributes: ClassVar = {
-        "endpoint": "where to say that something is done",
-        "token": "empty: the address has all that is needed",
-        "curl_cli": "a command that does so, up to the data",
-        "signal": "the address once more, as `alarm_url`",
+        "endpoint": "the URL that receives signals",
+        "token": "empty, because the URL includes the credentials",
+        "curl_cli": "a curl command that sends a signal; append the data",
+        "signal": "the signal URL, as `alarm_url`",
     }
 
     async def create(self, task: ResourceContext) -> str:
@@ -90,7 +90,7 @@ class Handle(ResourceType):
         status = str(payload.get("status") or payload.get("Status") or SUCCESS).upper()
         if status not in {SUCCESS, FAILURE}:
             raise Refused(
-                "BadSignal", f'the status is "{status[:40]}", neither SUCCESS nor FAILURE'
+                "BadSignal", f'the status must be SUCCESS or FAILURE, not "{status[:40]}"'
             )
         stored_signals: Row = data.get("signals") or {}
         name = str(payload.get("id") or payload.get("UniqueId") or len(stored_signals) + 1)[:255]
@@ -104,7 +104,9 @@ class Handle(ResourceType):
         if size > DATA_CHARS_MAX or (
             name not in stored_signals and len(stored_signals) >= SIGNALS_MAX
         ):
-            raise Refused("BadSignal", "the signal is too large, or there are too many")
+            raise Refused(
+                "BadSignal", "the signal is too large, or the handle has received too many signals"
+            )
         signals = {
             **stored_signals,
             name: {"status": status, "reason": reason, "data": signal_data},
@@ -159,7 +161,7 @@ class Condition(ResourceType):
         "timeout": Property("number", required=True, change=IN_PLACE),
         "count": Property("integer", default=1, change=IN_PLACE),
     }
-    attributes: ClassVar = {"data": "what was said, as JSON, by the signals' ids"}
+    attributes: ClassVar = {"data": "the signal data as JSON, by signal ID"}
 
     async def _signals(self, task: ResourceContext) -> dict[str, Row]:
         handle = str(task.properties[self.names[0]])

@@ -175,7 +175,10 @@ def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
 def without_secrets(reason: str, secrets: Iterable[str]) -> str:
     """Return `reason`, or a generic message if it quotes the start of a secret."""
     if any(secret[:QUOTED_CHARS] in reason for secret in secrets):
-        return "it was refused, with words that hold a hidden parameter"
+        return (
+            "the request was rejected; the reason is withheld because it contains a hidden "
+            "parameter"
+        )
     return reason
 
 
@@ -222,7 +225,7 @@ def _texts(value: Any) -> Iterator[str]:
 
 def _without_expressions(expression: str, data: Any, path: str) -> Any:
     del expression, data
-    raise TemplateFault("no expressions are worked out here", path)
+    raise TemplateFault("expressions cannot be evaluated here", path)
 
 
 class ResolvedTemplate:
@@ -283,7 +286,7 @@ class ResolvedTemplate:
             return resource
         path = f"resources.{resource.name}.deletion_policy"
         if any(self._structure.resources_in(resource.deletion_policy)):
-            raise TemplateFault("it cannot be asked of a resource", path)
+            raise TemplateFault("the deletion policy cannot depend on a resource", path)
         resolved = self.value(resource.deletion_policy, path)
         policy = policy_of(None if resolved is UNKNOWN else resolved, path)
         return msgspec.structs.replace(resource, deletion_policy=policy)
@@ -414,7 +417,10 @@ class ResolvedTemplate:
         sizes = range(QUOTED_CHARS // 2, QUOTED_CHARS + 1)
         for at, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
             if name := self._hidden.get(reason[at : at + size]):
-                return f"it was refused, with words that hold the hidden parameter {name}"
+                return (
+                    "the request was rejected; the reason is withheld because it contains the "
+                    f"hidden parameter {name}"
+                )
         return without_secrets(reason, self._secrets)
 
     def reference(self, name: str) -> Any:
@@ -436,7 +442,8 @@ class ResolvedTemplate:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
         if path and path[0] == CONSOLES and CONSOLES not in resource.attributes:
             raise TemplateFault(
-                f"{CONSOLES} are told by outputs of a server's own stack alone, to who asks for these"
+                f"{CONSOLES} are only available when requesting the outputs of the stack that "
+                "contains the server"
             )
         if path and MEMBERS in resource.attributes:
             return self._of_members(resource.attributes, *path)
@@ -465,7 +472,10 @@ class ResolvedTemplate:
 
     def _check(self, name: str) -> None:
         if name not in self.template.resources:
-            text = f'the specified reference "{name}" is incorrect{nearest(name, self.template.resources)}'
+            text = (
+                f'the specified reference "{name}" is '
+                f"incorrect{nearest(name, self.template.resources)}"
+            )
             raise TemplateFault(text, kind="InvalidTemplateReference")
 
     def file(self, name: str) -> str:
@@ -487,7 +497,7 @@ class ResolvedTemplate:
             )
         result = self._holding[name]
         if result is None:
-            raise TemplateFault(f'the condition "{name}" asks for itself', "conditions")
+            raise TemplateFault(f'the condition "{name}" refers to itself', "conditions")
         return result
 
     def facade(self, name: str) -> Any:
@@ -508,7 +518,11 @@ class ResolvedTemplate:
                 continue
             export = self.value(output.export, f"outputs.{name}.export")
             if not isinstance(export, str) or not 0 < len(export) <= EXPORT_CHARS_MAX:
-                raise TemplateFault("the name of an export must be known, and short", name)
+                raise TemplateFault(
+                    "the name of an export must resolve to a non-empty string within the "
+                    "length limit",
+                    name,
+                )
             if export in exports:
                 raise TemplateFault(f"Duplicate Export names : {export}", name)
             exports[export] = self.value(output.value, f"outputs.{name}")
@@ -536,7 +550,7 @@ class ResolvedTemplate:
             return None
         except MALFORMED_VALUE_ERRORS as error:
             reraise_programming_error(error)
-            reason = f"it is not of the form that it must have ({error!r})"
+            reason = f"the value is not of the form expected ({error!r})"
             self.failures[name] = self.without_hidden(reason)[:255]
             return None
         return None if value is NOTHING else value

@@ -56,9 +56,12 @@ class Environment(msgspec.Struct, frozen=True):
         chain = [kind]
         while (target := _mapped(registries, chain[-1])) is not None:
             if target in chain:
-                raise TemplateFault(f'"{kind}" stands for itself', "resource_registry")
+                raise TemplateFault(f'"{kind}" maps to itself', "resource_registry")
             if len(chain) > STEPS_MAX:
-                raise TemplateFault(f'"{kind}" stands for too much', "resource_registry")
+                raise TemplateFault(
+                    f'"{kind}" has too much indirection in the resource registry',
+                    "resource_registry",
+                )
             chain.append(target)
         return chain[-1]
 
@@ -109,7 +112,7 @@ def _check_resources(by_resource: Mapping[str, Any]) -> None:
         for key, allowed in SAID.items():
             for word in _listed(entry, key):
                 if word not in allowed:
-                    text = f'"{word}" is none of the {key}: {", ".join(allowed)}'
+                    text = f'"{word}" is not one of the allowed {key}: {", ".join(allowed)}'
                     raise TemplateFault(text, f"environment.{name}", kind="InvalidEnvironment")
         _check_resources(entry)
 
@@ -195,7 +198,7 @@ def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
     strategies = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
     for name, how in strategies.items():
         if how not in (OVERWRITE, MERGE, DEEP):
-            text = f"it is none of {OVERWRITE}, {MERGE}, {DEEP}"
+            text = f"expected one of {OVERWRITE}, {MERGE}, {DEEP}"
             raise TemplateFault(text, f"environment.{STRATEGIES}.{name}", "InvalidEnvironment")
     return strategies
 
@@ -236,7 +239,7 @@ def merged(
             if not value or name == STRATEGIES:
                 continue
             if name == "event_sinks":
-                raise TemplateFault(f"{name} are not built", "environment")
+                raise TemplateFault(f"{name} are not supported", "environment")
             if name == "encrypted_param_names":
                 sections[name] = [*sections.get(name, []), *value]
             elif name in {"parameters", "parameter_defaults"}:

@@ -152,7 +152,9 @@ class Resolver:
             return None
         name = next(iter(raw))
         if self._dialect.is_missing(name):
-            text = f'the function "{name}" is not in version {self.scope.version}'
+            text = (
+                f'the function "{name}" is not available in template version {self.scope.version}'
+            )
             raise TemplateFault(text, location)
         return self._dialect.functions.get(
             name
@@ -173,7 +175,7 @@ class Resolver:
         """Charge `chars` to the size budget, and raise TemplateFault if it is exceeded."""
         self.chars += chars
         if self.chars > RESULT_CHARS_MAX:
-            raise TemplateFault("its functions make too much of it", location)
+            raise TemplateFault("the template's functions produce too much data", location)
 
     def text(self, raw: Any, location: str) -> Any:
         """Resolve a value and convert it to a string."""
@@ -186,7 +188,7 @@ class Resolver:
         if resolved is None or resolved is NOTHING:
             return []
         if resolved is not UNKNOWN and not isinstance(resolved, list):
-            raise TemplateFault("it must be a list", location)
+            raise TemplateFault("expected a list", location)
         return resolved
 
     def holds(self, raw: Any, place: str) -> bool:
@@ -202,9 +204,9 @@ class Resolver:
                 return bool(condition_functions[name](self, argument, f"{place}.{name}"))
             if name == "get_param":
                 return bool(self.value(raw, place))
-            text = f'"{name}" cannot be asked in a condition{nearest(name, condition_functions)}'
+            text = f'"{name}" cannot be used in a condition{nearest(name, condition_functions)}'
             raise TemplateFault(text, place)
-        raise TemplateFault("it is no condition", place)
+        raise TemplateFault("the value is not a valid condition", place)
 
 
 class Nothing(Placeholder):
@@ -224,7 +226,7 @@ def as_text(value: Any, location: str) -> str:
         return str(value)
     if isinstance(value, (dict, list)):
         return json.dumps(value, sort_keys=True)
-    raise TemplateFault("it cannot be text", location)
+    raise TemplateFault("the value cannot be converted to a string", location)
 
 
 def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = ()) -> list[Any]:
@@ -237,7 +239,9 @@ def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = 
         raise TemplateFault(f"it needs {', '.join(names)}", location)
     for name in value:
         if name not in names and name not in optional:
-            raise TemplateFault(f'"{name}" is none of {", ".join((*names, *optional))}', location)
+            raise TemplateFault(
+                f'"{name}" is not one of {", ".join((*names, *optional))}', location
+            )
     missing = [name for name in names if name not in value]
     if missing:
         raise TemplateFault(f'"{missing[0]}" is missing', location)
@@ -282,7 +286,7 @@ def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) 
 def _path(resolver: Resolver, raw: Any, location: str) -> list[Any]:
     path = raw if isinstance(raw, list) else [raw]
     if not path:
-        raise TemplateFault("it needs a name", location)
+        raise TemplateFault("expected a name", location)
     return [resolver.value(step, location) for step in path]
 
 
@@ -316,7 +320,7 @@ def get_file(resolver: Resolver, raw: Any, location: str) -> Any:
 def list_join(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `list_join`: join one or more lists with a delimiter."""
     if not isinstance(raw, list) or len(raw) < 2:
-        raise TemplateFault("it needs a delimiter and a list", location)
+        raise TemplateFault("expected a delimiter and a list", location)
     lists = [resolver.items(argument, location) for argument in raw[1:]]
     delimiter = resolver.text(raw[0], location)
     items = [UNKNOWN] if UNKNOWN in lists else list(itertools.chain(*lists))
@@ -330,7 +334,7 @@ def list_join(resolver: Resolver, raw: Any, location: str) -> Any:
 def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `str_split`: return all parts of a string, or the one at an index."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault("it needs a delimiter and a text", location)
+        raise TemplateFault("expected a delimiter and a string", location)
     delimiter, text = resolver.text(raw[0], location), resolver.value(raw[1], location)
     which = resolver.value(raw[2:], location)
     if has_unknown([delimiter, text, which]):
@@ -344,7 +348,7 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
         return parts
     at = int(which[0])
     if not -len(parts) <= at < len(parts):
-        raise TemplateFault(f"there is no part {at}", location)
+        raise TemplateFault(f"index {at} is out of range", location)
     return parts[at]
 
 
@@ -368,7 +372,9 @@ def _str_replace(strictness: int) -> Function:
             if (strictness and str(name) not in text) or (
                 strictness > 1 and value in (None, "", [], {})
             ):
-                raise TemplateFault(f'"{name}" is not in the text, or has no value', location)
+                raise TemplateFault(
+                    f'"{name}" does not occur in the template string, or has no value', location
+                )
         values = {str(name): as_text(value, location) for name, value in replacements.items()}
         resolver.count(len(values) * len(text) // SCANNED_CHARS, location)
         places = {name: text.count(name) for name in values if name}
@@ -415,7 +421,7 @@ def repeat(resolver: Resolver, raw: Any, location: str) -> Any:
         raise TemplateFault('"for_each" must be an object of lists', location)
     lists = [list(items or ()) for items in for_each.values()]
     if permutations not in (None, True) and len(set(map(len, lists))) > 1:
-        raise TemplateFault("without permutations all lists must be of one length", location)
+        raise TemplateFault("without permutations, all lists must have the same length", location)
     combinations = (
         itertools.product(*lists) if permutations in (None, True) else zip(*lists, strict=True)
     )
@@ -453,12 +459,12 @@ def _substituted(
 def digest(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `digest`: return the hexadecimal hash of a string."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs an algorithm and a text", location)
+        raise TemplateFault("expected an algorithm and a string", location)
     algorithm, text = resolver.text(raw[0], location), resolver.text(raw[1], location)
     if UNKNOWN in (algorithm, text):
         return UNKNOWN
     if algorithm.lower() not in DIGESTS:
-        raise TemplateFault(f'"{algorithm}" is none of {", ".join(DIGESTS)}', location)
+        raise TemplateFault(f'"{algorithm}" is not one of {", ".join(DIGESTS)}', location)
     # The encoding matches Heat's.
     data = text.encode("latin-1" if max(text, default="") <= "\xff" else "utf-8")
     return hashlib.new(algorithm.lower(), data, usedforsecurity=False).hexdigest()
@@ -472,7 +478,7 @@ def map_merge(resolver: Resolver, raw: Any, location: str) -> Any:
         if mapping is UNKNOWN:
             return UNKNOWN
         if mapping is not None and not isinstance(mapping, dict):
-            raise TemplateFault("it merges objects alone", location)
+            raise TemplateFault("only maps can be merged", location)
         merged |= mapping or {}
     return merged
 
@@ -480,7 +486,7 @@ def map_merge(resolver: Resolver, raw: Any, location: str) -> Any:
 def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `map_replace`: replace keys and values in a map."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs an object and what to replace in it", location)
+        raise TemplateFault("expected a map and a map of replacements", location)
     mapping, changes = resolver.value(raw[0], location), resolver.value(raw[1], location)
     if mapping is UNKNOWN or has_unknown(changes):
         return UNKNOWN
@@ -490,7 +496,7 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
     )
     names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
-        raise TemplateFault("two keys would be the same", location)
+        raise TemplateFault("the replacement would produce duplicate keys", location)
 
     def new(value: Any) -> Any:
         return values.get(value, value) if isinstance(value, (str, int, float, bool)) else value
@@ -501,9 +507,7 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
 def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `if`: select a value by a condition."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
-        raise TemplateFault(
-            "it needs a condition, a value, and another if it does not hold", location
-        )
+        raise TemplateFault("expected a condition, a value if true, and a value if false", location)
     if resolver.holds(raw[0], location):
         return resolver.value(raw[1], location)
     return resolver.value(raw[2], location) if len(raw) == 3 else NOTHING
@@ -512,14 +516,14 @@ def choose(resolver: Resolver, raw: Any, location: str) -> Any:
 def without(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `filter`: return a list without the given values."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs values and a list", location)
+        raise TemplateFault("expected the values to remove and a list", location)
     values, items = resolver.items(raw[0], location), resolver.value(raw[1], location)
     if has_unknown([values, items]):
         return UNKNOWN
     if items is None:
         return None
     if not isinstance(items, list):
-        raise TemplateFault("it must be a list", location)
+        raise TemplateFault("expected a list", location)
     resolver.count(len(values) * len(items), location)
     return [item for item in items if item not in values]
 
@@ -534,9 +538,9 @@ def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     scheme, user, password, host, port, path, query, fragment = components
     if port not in (None, "") and not (str(port).isdecimal() and 0 < int(port) < 1 << 16):
-        raise TemplateFault("its port is none", location)
+        raise TemplateFault("the port must be a number from 1 to 65535", location)
     if ":" in str(scheme):
-        raise TemplateFault("its scheme has a colon", location)
+        raise TemplateFault("the scheme must not contain a colon", location)
     url = f"{scheme}:" if scheme else ""
     if host:
         userinfo = quote(str(user), safe="") if user else ""
@@ -559,7 +563,7 @@ def _concat(*, unique: bool) -> Function:
         if lists is UNKNOWN or UNKNOWN in lists or (unique and has_unknown(lists)):
             return UNKNOWN
         if any(not isinstance(argument, list | None) for argument in lists):
-            raise TemplateFault("it needs lists", location)
+            raise TemplateFault("expected lists", location)
         items = list(itertools.chain(*filter(None, lists)))
         resolver.count(len(items) ** 2 if unique else 0, location)
         return [item for at, item in enumerate(items) if not unique or item not in items[:at]]
@@ -570,7 +574,7 @@ def _concat(*, unique: bool) -> Function:
 def contains(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `contains`: return True if a list or string contains the value."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs a value and where to look for it", location)
+        raise TemplateFault("expected a value and a list or string to search", location)
     value, sequence = resolver.value(raw[0], location), resolver.value(raw[1], location)
     return UNKNOWN if has_unknown([value, sequence]) else value in (sequence or [])
 
@@ -583,7 +587,7 @@ def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
     if text is UNKNOWN:
         return UNKNOWN
     if not isinstance(text, str):
-        raise TemplateFault('"expression" must be a text', location)
+        raise TemplateFault('"expression" must be a string', location)
     resolver.count(len(text) + weight(data), location)
     return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, location)
 
@@ -592,21 +596,21 @@ def facade(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `resource_facade`: return a setting of the stack's parent resource."""
     names = ("metadata", "deletion_policy", "update_policy")
     if raw not in names:
-        raise TemplateFault(f"it is one of {', '.join(names)}", location)
+        raise TemplateFault(f"expected one of {', '.join(names)}", location)
     return resolver.scope.facade(raw)
 
 
 def equals(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `equals`: return True if two values are equal."""
     if not isinstance(raw, list) or len(raw) != 2:
-        raise TemplateFault("it needs two values", location)
+        raise TemplateFault("expected two values", location)
     return resolver.value(raw[0], location) == resolver.value(raw[1], location)
 
 
 def _all_or_any(combine: Callable[[Iterator[bool]], bool]) -> Function:
     def evaluate_conditions(resolver: Resolver, raw: Any, location: str) -> Any:
         if not isinstance(raw, list) or len(raw) < 2:
-            raise TemplateFault("it needs two conditions or more", location)
+            raise TemplateFault("expected at least two conditions", location)
         return combine(resolver.holds(condition, location) for condition in raw)
 
     return evaluate_conditions

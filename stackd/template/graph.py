@@ -27,7 +27,10 @@ def needs_of(
     for name, resource in resources.items():
         referenced = set(names_in([resource.properties, resource.metadata]))
         for other in sorted(reference for reference in referenced if reference not in resources):
-            text = f'the specified reference "{other}" (in {name}) is incorrect{nearest(other, resources)}'
+            text = (
+                f'the specified reference "{other}" (in {name}) is '
+                f"incorrect{nearest(other, resources)}"
+            )
             raise TemplateFault(text, f"resources.{name}", kind="InvalidTemplateReference")
         dependencies[name] = referenced | (set(resource.depends_on) & resources.keys())
     try:

@@ -188,7 +188,7 @@ def measure(value: Any, label: str) -> None:
             raise TemplateFault(f"the {label} is too large or too deep")
         if isinstance(node, float) and not math.isfinite(node):
             # JSON cannot store infinity or NaN.
-            raise TemplateFault(f"the {label} has a number without end")
+            raise TemplateFault(f"the {label} contains a non-finite number")
         if isinstance(node, dict):
             waiting += [(item, depth + 1) for item in (*node, *node.values())]
         # YAML's `!!pairs` and `!!set` produce tuples and sets.
@@ -222,7 +222,7 @@ def section(value: Any, path: str) -> dict[str, Any]:
     if value is None:
         return {}
     if not isinstance(value, dict) or not all(isinstance(name, str) for name in value):
-        raise TemplateFault("it must be an object", path)
+        raise TemplateFault("expected an object", path)
     return value
 
 
@@ -238,7 +238,10 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         if VERSION not in raw:
             raise TemplateFault(f"the key {VERSION} is missing", kind="InvalidTemplateVersion")
         supported = ", ".join((*VERSIONS, *ALIASES))
-        text = f'The template version is invalid: "{declared}" is none of {supported}{nearest(declared, VERSIONS)}'
+        text = (
+            f'The template version is invalid: "{declared}" is not one of '
+            f"{supported}{nearest(declared, VERSIONS)}"
+        )
         raise TemplateFault(text, VERSION, kind="InvalidTemplateVersion")
     for name in raw:
         if name not in SECTIONS or (name == "conditions" and version < CONDITIONS_SINCE):
@@ -282,7 +285,7 @@ def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
     """
     path, left = "parameter_groups", set(parameters)
     if not isinstance(raw, list):
-        raise TemplateFault("it must be a list", path)
+        raise TemplateFault("expected a list", path)
     for group in raw:
         names = section(group, path).get("parameters")
         if not isinstance(names, list) or not all(isinstance(item, str) for item in names):
@@ -301,17 +304,17 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     path = f"resources.{name}"
     raw = section(value, path)
     if "/" in name or not name:
-        raise TemplateFault("a resource's name may not be empty or hold a slash", path)
+        raise TemplateFault("a resource name must not be empty or contain a slash", path)
     if not isinstance(raw.get("type"), str) or not raw["type"]:
-        raise TemplateFault("it has no type", path)
+        raise TemplateFault("type is missing", path)
     for part in raw:
         if part not in PARTS or (part == "condition" and version < CONDITIONS_SINCE):
-            text = f'"{part}" is not a part of a resource{nearest(part, PARTS)}'
+            text = f'"{part}" is not a valid resource key{nearest(part, PARTS)}'
             raise TemplateFault(text, path, kind="InvalidTemplateSection")
     needs = raw.get("depends_on") or []
     needs = [needs] if isinstance(needs, str) else needs
     if not isinstance(needs, list) or not all(isinstance(item, str) for item in needs):
-        raise TemplateFault("it must be a name or a list of names", f"{path}.depends_on")
+        raise TemplateFault("expected a name or a list of names", f"{path}.depends_on")
     policy = raw.get("deletion_policy")
     return Definition(
         name,
@@ -330,7 +333,7 @@ def policy_of(value: Any, path: str) -> str:
     """Return the canonical name of a deletion policy, or raise TemplateFault."""
     name = str(value or "Delete")
     if name.lower() not in POLICIES:
-        raise TemplateFault(f'"{name[:80]}" is none of Delete, Retain, Snapshot', path)
+        raise TemplateFault(f'"{name[:80]}" is not one of Delete, Retain, Snapshot', path)
     return POLICIES[name.lower()]
 
 
@@ -338,13 +341,13 @@ def _output(name: str, value: Any, version: str) -> Output:
     path = f"outputs.{name}"
     raw = section(value, path)
     if "value" not in raw:
-        raise TemplateFault("it has no value", path)
+        raise TemplateFault("the output has no value", path)
     for part in raw:
         if part not in {"value", "description"} and (
             part != "condition" or version < CONDITIONS_SINCE
         ):
             raise TemplateFault(
-                f'"{part}" is not a part of an output', path, kind="InvalidTemplateSection"
+                f'"{part}" is not a valid output key', path, kind="InvalidTemplateSection"
             )
     return Output(name, raw["value"], str(raw.get("description") or ""), raw.get("condition"))
 

@@ -37,10 +37,10 @@ def checked(template: Template, defaults: Collection[str] = ()) -> None:
         path = f"parameters.{name}"
         kind = schema.get("type")
         if kind not in TYPES:
-            raise TemplateFault(f'"{kind}" is none of the types {", ".join(TYPES)}', path)
+            raise TemplateFault(f'"{kind}" is not one of the types {", ".join(TYPES)}', path)
         for part in schema:
             if part not in PARTS:
-                text = f'"{part}" is not a part of a parameter{nearest(part, PARTS)}'
+                text = f'"{part}" is not a valid parameter key{nearest(part, PARTS)}'
                 raise TemplateFault(text, path, kind="InvalidSchemaError")
         for part in ("constraints", "tags"):
             if not isinstance(schema.get(part) or [], list):
@@ -63,30 +63,33 @@ def _against(template: Template, kind: str, part: str, argument: Any, path: str)
         TemplateFault: The argument is not a map or has a non-numeric bound.
     """
     if part not in CONSTRAINTS:
-        return f'"{part}" is no constraint{nearest(part, CONSTRAINTS)}'
+        return f'"{part}" is not a valid constraint{nearest(part, CONSTRAINTS)}'
     # CloudFormation allows this.
     is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
     if kind not in CONSTRAINTS[part] and not (is_of_items and template.version == VERSIONS[AMAZON]):
-        return f"{part} is no constraint of a {kind}"
+        return f"{part} is not a valid constraint for type {kind}"
     match part:
         case "allowed_values" if not isinstance(argument, list):
             return "allowed_values must be a list"
         case "allowed_pattern" if not isinstance(argument, str):
-            return "allowed_pattern must be a text"
+            return "allowed_pattern must be a string"
         case "range" | "length":
             bounds = [bound for bound in ends(section(argument, path), path) if bound is not None]
             if not bounds or section(argument, path).keys() - {"min", "max"}:
-                return f"a {part} has a min, a max or both, and nothing else"
+                return f"a {part} constraint must have min, max or both, and no other keys"
             if part == "length" and any(bound % 1 for bound in bounds):
-                return "a length is a whole number"
+                return "a length must be a whole number"
         case "modulo":
             if section(argument, path).keys() != {"step", "offset"} or any(
                 number % 1 for number in _steps(argument, path)
             ):
-                return "a modulo has a step and an offset, both whole numbers, and nothing else"
+                return (
+                    "a modulo constraint must have step and offset, both whole numbers, and "
+                    "no other keys"
+                )
             step, offset = _steps(argument, path)
             if not step or offset % step != offset:
-                return "the offset must be from 0 to before the step"
+                return "the offset must be between 0 (inclusive) and the step (exclusive)"
     return ""
 
 
@@ -114,7 +117,10 @@ def values(
     """
     others = sorted(provided.keys() - template.parameters.keys())
     if others:
-        text = f"The Parameter ({others[0]}) was not defined in template.{nearest(others[0], template.parameters)}"
+        text = (
+            f"The Parameter ({others[0]}) was not defined in "
+            f"template.{nearest(others[0], template.parameters)}"
+        )
         raise TemplateFault(text, kind="UnknownUserParameter")
     result: dict[str, Any] = {}
     for name, schema in template.parameters.items():

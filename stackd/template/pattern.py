@@ -51,7 +51,7 @@ def _compiled(pattern: str, path: str) -> Any:
         return re2.compile(ESCAPE.sub(_escaped, pattern), options)
     except re2.error as error:
         detail = error.args[0].decode() if isinstance(error.args[0], bytes) else str(error)
-        text = f"the pattern {pattern[:80]} cannot be followed: {detail[:100]}"
+        text = f"the pattern {pattern[:80]} is invalid or unsupported: {detail[:100]}"
         raise TemplateFault(text, path) from None
 
 

@@ -46,7 +46,7 @@ class _Process:
                 with contextlib.suppress(OSError, ValueError):
                     return self._asked(line)
                 self.close()
-        raise Unavailable("NoProcess", "the process for yaql does not answer")
+        raise Unavailable("NoProcess", "the yaql process is not responding")
 
     def _asked(self, line: bytes) -> tuple[bytes, float]:
         if self._running is None:
@@ -105,7 +105,7 @@ class Expressions:
             response = json.loads(self._answers.get(key, b""))
         except ValueError:
             self._left_s = 0
-            raise TemplateFault("the template's expressions take too long", place) from None
+            raise TemplateFault("evaluating the template's expressions timed out", place) from None
         if "error" in response:
             raise TemplateFault(f"Bad expression: {response['error']}", place)
         return UNKNOWN if data is UNKNOWN else response["value"]

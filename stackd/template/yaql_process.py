@@ -46,7 +46,11 @@ def answer(engine: Any, context: Any) -> str:
     except Exception as error:
         reason = str(error)[:200].encode(errors="replace").decode()
         return json.dumps({"error": reason or type(error).__name__})
-    return text if len(text) <= ANSWER_CHARS_MAX else json.dumps({"error": "its value is too long"})
+    return (
+        text
+        if len(text) <= ANSWER_CHARS_MAX
+        else json.dumps({"error": "the result of the expression is too long"})
+    )
 
 
 def _plain(value: Any) -> Any:
@@ -79,7 +83,7 @@ def main() -> None:
                     _cage()
                 except OSError as error:
                     sys.stdin.buffer.readline()
-                    sys.stdout.write(json.dumps({"error": f"it cannot be caged: {error}"}))
+                    sys.stdout.write(json.dumps({"error": f"cannot create the sandbox: {error}"}))
                 else:
                     sys.stdout.write(answer(engine, context))
                 sys.stdout.flush()

@@ -76,7 +76,7 @@ def _within(
         if name in but or not isinstance(kind_of(target, name), Nested):
             continue
         _, kind, properties = properties_of(design, name)
-        assert isinstance(kind, Nested), "external_id is refused for it"
+        assert isinstance(kind, Nested), "external_id is rejected for nested stacks"
         row: Row = {"id": NOBODY, "name": name, "type": resource.type, "kind": target}
         row |= {"physical_id": None, "data": {}}
         path = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"

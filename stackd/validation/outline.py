@@ -50,7 +50,7 @@ class ResourceBudget:
         self._taken.append(design)
         self._written += weight([resource.properties for resource in design.resources.values()])
         if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
-            text = "The stacks within it are too much for one answer."
+            text = "The nested stacks contain too much data for one response."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 

@@ -41,7 +41,7 @@ class NotYet(Unavailable):
 
     def __init__(self, partition: int) -> None:
         super().__init__(
-            "NotYet", f"partition {partition} waits for a majority of its old replicas"
+            "NotYet", f"partition {partition} is waiting for a majority of its old replicas"
         )
 
 

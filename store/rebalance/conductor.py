@@ -235,7 +235,7 @@ class Conductor:
             Unavailable: Another successor is already in force.
         """
         if epoch.number != self._cluster.epoch.number + 1:
-            raise Unavailable("OtherRing", f"epoch {epoch.number} was decided on an older ring")
+            raise Unavailable("OtherRing", f"epoch {epoch.number} is based on an outdated ring")
         self._keeper.publish(epoch)
         self._cluster.install(epoch)
         kind = "joint" if epoch.joint else "stable"
@@ -266,5 +266,5 @@ async def conduct(conductor: Conductor, every_s: float, changed: Changed) -> Non
         try:
             changed(await conductor.step())
         except (RingstackError, OSError) as error:
-            log.warning("the ring cannot go on now: %s", error)
+            log.warning("the ring change cannot advance yet: %s", error)
         await asyncio.sleep(every_s)

@@ -119,7 +119,9 @@ async def _drop_stray_ranges(
             try:
                 await call_for_body(device.link, wire.FORGET_RANGES, device.device, head)
             except RingstackError as error:
-                log.debug("strays of device %d: %s", device.device, error.message)
+                log.debug(
+                    "dropping stray ranges on device %d failed: %s", device.device, error.message
+                )
                 break
 
 
@@ -132,7 +134,7 @@ async def _pull(
         try:
             await repair.from_peer(device, peer, partition)
         except RingstackError as error:
-            log.debug("repair of device %d: %s", device.device, error.message)
+            log.debug("repair of device %d failed: %s", device.device, error.message)
             complete = False
     return complete
 
@@ -154,7 +156,7 @@ async def heal(
             for lost in damages.registers:
                 await registers.relearn(device, lost)
         except RingstackError as error:
-            log.debug("healing of device %d: %s", device.device, error.message)
+            log.debug("healing of device %d failed: %s", device.device, error.message)
     return Healed(pieces.restored + registers.copied, pieces.put_off)
 
 
@@ -204,7 +206,7 @@ class Agent:
             self.last = done
             if done.registers or done.blobs or done.handoffs:
                 log.info(
-                    "repaired %d registers and %d blobs, took %d hand-offs home",
+                    "repaired %d registers and %d blobs, took %d handoffs to their primary devices",
                     done.registers,
                     done.blobs,
                     done.handoffs,

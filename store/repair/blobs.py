@@ -80,7 +80,7 @@ class BlobRepair:
             try:
                 missing = await self._missing(fill)
             except Unavailable as error:
-                log.info("partition %d is put off: %s", fill.partition, error.message)
+                log.info("repair of partition %d is postponed: %s", fill.partition, error.message)
                 self.put_off += 1
                 continue
             for piece in missing:
@@ -275,7 +275,7 @@ class BlobRepair:
         call = wire.encode(wire.HaveCall(list(pieces)))
         frame = await answer(target.link, wire.HAVE, target.device, call)
         if epoch not in {None, frame.epoch}:
-            raise Unavailable("OtherRing", f"device {target.device} follows another ring")
+            raise Unavailable("OtherRing", f"device {target.device} is at a different ring epoch")
         return wire.decode_have(frame.body)
 
 

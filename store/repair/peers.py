@@ -36,7 +36,7 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
                 return await link.ask(operation, device, head, body)
         except TimeoutError:
             link.silent_until_s[device] = loop.time() + TIMEOUT_S
-    raise Unavailable("NoAnswer", f"device {device} does not answer")
+    raise Unavailable("NoAnswer", f"device {device} is not responding")
 
 
 async def call_for_body(link: Link, operation: int, device: int, head: bytes) -> bytes | memoryview:

@@ -309,4 +309,4 @@ async def _send_read(target: Target, register: Register, want: int) -> Frame:
 
 
 def _silent() -> Unavailable:
-    return Unavailable("NoAnswer", "a peer stopped answering during repair")
+    return Unavailable("NoAnswer", "a peer stopped responding during repair")

@@ -53,7 +53,7 @@ async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device
         log.info("device %d is still in doubt: %s", device.device, error.message)
         return False
     cluster.doubts.pop((device.device, doubt), None)
-    log.warning("device %d has learned everything again", device.device)
+    log.warning("device %d is fully resynchronised", device.device)
     return True
 
 

@@ -101,7 +101,7 @@ async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
 
 def _log_pass(result: Swept) -> None:
     log.info(
-        "sweep %d: %d old blobs looked at, %d dropped%s",
+        "sweep %d: %d old blobs checked, %d dropped%s",
         *(result.generation, result.looked_at, result.dropped),
         f"; put off: {result.problem}" if result.problem else "",
     )

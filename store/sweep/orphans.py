@@ -125,7 +125,7 @@ class Orphans:
             await self._end()
         except RingstackError as error:
             problem = error.message
-            log.info("the sweep is put off: %s", problem)
+            log.info("the sweep is postponed: %s", problem)
         return Swept(self._generation, self.looked_at, self.dropped, problem)
 
     # -- Beginning and ending a pass --------------------------------------------------------------
@@ -149,7 +149,10 @@ class Orphans:
             if state.number != number or not state.whole:
                 self._generation = number
                 await self._end()
-                raise Unavailable("NotWhole", f"device {target.device} cannot tell what it held")
+                raise Unavailable(
+                    "NotWhole",
+                    f"device {target.device} has no complete record of the blobs it held",
+                )
         self._generation = number
         self._cluster.observe_generation(number)
 

@@ -77,7 +77,9 @@ class Tombstones:
             try:
                 complete = await self._ranges_of(device) and complete
             except RingstackError as error:
-                log.debug("ranges of device %d: %s", device.device, error.message)
+                log.debug(
+                    "listing the ranges of device %d failed: %s", device.device, error.message
+                )
                 complete = False
         return Reclaimed(self._names, complete)
 
@@ -93,7 +95,11 @@ class Tombstones:
                 try:
                     await self._range(range_id)
                 except RingstackError as error:
-                    log.debug("tombstones of range %s: %s", range_id.hex(), error.message)
+                    log.debug(
+                        "reclaiming the tombstones of range %s failed: %s",
+                        range_id.hex(),
+                        error.message,
+                    )
                     complete = False
             if len(page) < RANGES_PAGE:
                 return complete

@@ -81,7 +81,7 @@ def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path)
     page = admin.post("/console/ring/device/0/weigh", weight="50")
     assert page.values("//td//input[@name='weight']/@value")[0] == "50"
     stale = admin.post("/console/ring/apply", staged=[staged])
-    assert "something else has been staged" in stale.main
+    assert "differ from the plan you reviewed" in stale.main
     assert admin.post("/console/ring/forget").values("//h1/text()") == ["Change disks"]
 
 

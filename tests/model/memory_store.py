@@ -442,7 +442,7 @@ class MemoryStore:
     ) -> StoredObject:
         del series, stored
         if draft.etag is None:
-            raise Refused("EtagRequired", "a body stored at once needs an ETag")
+            raise Refused("EtagRequired", "a body stored in a single call needs an ETag")
         self._check(where, check)
         return self._put(where, self._record(draft, body, ""), body)
 
@@ -483,7 +483,7 @@ class MemoryStore:
             raise Refused("EtagRequired", "a composed object needs an ETag")
         self._check(where, check)
         if request_id in self._done:
-            raise Conflict("AlreadyDone", "this request took effect before")
+            raise Conflict("AlreadyDone", "this request already took effect")
         data = b"".join(
             stored_object.inline[start : start + length] for stored_object, start, length in pieces
         )

@@ -84,7 +84,7 @@ def test_rate_limited_login_is_reported_as_unavailable(
     """Prometheus retries after a 503, but drops its samples after a 401 or 429."""
 
     async def busy(*_: object) -> None:
-        raise Fault(429, "Too many log-ins at once.")
+        raise Fault(429, "Too many concurrent logins.")
 
     monkeypatch.setattr(apid.basic_auth, "application_credential", busy)
     with pytest.raises(Unavailable):

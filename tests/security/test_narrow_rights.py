@@ -106,7 +106,7 @@ def test_verifier_rejects_restricted_tokens_by_default(
     token = enter(site, credential(site, site.token("admin"), "bound", access_rules=[SERVERS]))
     verifier = Authenticator(site.env, site.keyring, RevocationList())
     assert verifier.verify(token, limited=True).access_limited
-    with pytest.raises(Refused, match="other requests"):
+    with pytest.raises(Refused, match="do not allow this request"):
         verifier.verify(token)
 
 

@@ -300,7 +300,7 @@ def test_node_can_join_through_any_node_with_valid_token(pair: Pair) -> None:
             text = primary.create_token(pair.alpha, env.wall_us())
             fingerprint, _ = decode_token(text)
             pem = await join_client.fetch_authority(beta_address, fingerprint)
-            with pytest.raises(Refused, match="not the one of the token"):
+            with pytest.raises(Refused, match="does not match the join token"):
                 await join_client.fetch_authority(beta_address, bytes(32))
             join_request = application(machine, "gamma", text, "h:9")
             with pytest.raises(Conflict, match="unknown"):

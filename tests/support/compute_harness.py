@@ -103,7 +103,7 @@ class FakeLine(NamedTuple):
     async def read(self) -> bytes:
         if data := await self.reader.read(1 << 16):
             return data
-        raise NotFound("NoLine", "the machine has closed its console")
+        raise NotFound("NoLine", "the guest closed its console")
 
     async def write(self, data: bytes) -> None:
         self.writer.write(data)

@@ -57,7 +57,7 @@ def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
     """Poll until a condition is true, failing after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while not holds():
-        assert time.monotonic() < deadline, "it takes too long"
+        assert time.monotonic() < deadline, "the request timed out"
         time.sleep(0.1)
 
 

@@ -228,7 +228,8 @@ def _changes(filters: list[QueryFilter]) -> list[Condition]:
         if field not in CHANGE_FILTERS:
             valid_keys = ", ".join(sorted(CHANGE_FILTERS))
             raise bad_request(
-                f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: {valid_keys}'
+                f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: '
+                f"{valid_keys}"
             )
         if op not in (ORDERS if field == "timestamp" else ("eq",)):
             raise invalid("op", op, f"unimplemented operator for {field}")

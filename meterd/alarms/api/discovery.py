@@ -50,4 +50,4 @@ class Discovery:
     async def metrics(self, call: ApiRequest) -> None:
         """Return 501. Aodh also serves this endpoint only if the operator enables it."""
         del call
-        raise not_built("Counts of evaluations are not built.")
+        raise not_built("Evaluation metrics are not supported.")

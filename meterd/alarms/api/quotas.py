@@ -49,7 +49,7 @@ class Quotas:
         call.allow()
         params = parse_attributes(GIVEN, call.body)
         if len(params["quotas"]) != 1:
-            raise bad_request("quotas should have one item, that of alarms")
+            raise bad_request("quotas must contain exactly one item, for the alarms resource")
         project_id, most = params["project_id"], params["quotas"][0]["limit"]
         of_project = alarms.QUOTAS.c.project_id == project_id
         async with self._database.write() as db:

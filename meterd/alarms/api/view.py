@@ -31,7 +31,7 @@ def check_rights(call: ApiRequest) -> None:
     """
     if call.identity.access_limited or call.identity.trust_id:
         raise forbidden(
-            "An alarm needs a log-in of its own: credentials with access rules and trusts make none."
+            "Alarms cannot be created with a trust or with a credential that has access rules."
         )
 
 

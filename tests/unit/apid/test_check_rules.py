@@ -208,14 +208,18 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "interface-at-free-port",
         {("network_port", 0): {"device_id": ""}},
-        "the port is free for any",
+        "the port is not assigned",
     ),
     (
         "interface-at-port-of-another",
         {("network_port", 0): {"device_id": "GONE"}},
         "server web (S) has an interface at port P, but the port belongs to GONE",
     ),
-    ("interface-addresses", {("network_address", 0): {"address": "10.0.0.6"}}, "other addresses"),
+    (
+        "interface-addresses",
+        {("network_address", 0): {"address": "10.0.0.6"}},
+        "differ from the port",
+    ),
     ("interface-addresses", {("compute_nic", 0): {"addresses": []}}, "other addresses at port P"),
     (
         "port-of-deleted-server",

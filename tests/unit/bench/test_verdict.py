@@ -74,7 +74,7 @@ def test_report_serializes_to_json_with_verdicts(capsys):
 
 def test_tables_show_ratios_first_and_include_errors(capsys):
     """The output is plain text because it is not a terminal."""
-    show(report({"GET of wrong bytes": 2}))
+    show(report({"GET returned wrong bytes": 2}))
     text = capsys.readouterr().out
     assert text.startswith("Beside OpenStack Swift")
     assert "30.0 x" in text

@@ -423,7 +423,7 @@ def test_delayed_open_does_not_steal_volume_from_another_node(tmp_path: Path) ->
         old_writer = (await node.volumes.describe("v")).writer
         late = OpenCall("a", "v", after=old_writer)
         other = await node.volumes.attach("v", "another node")
-        with pytest.raises(Unavailable, match="attached since"):
+        with pytest.raises(Unavailable, match="has a newer attachment"):
             await node.host.open(late)
         await other.write(0, b"x" * 4096)
         assert node.host.rows() == ()

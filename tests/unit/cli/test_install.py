@@ -240,8 +240,8 @@ def test_ring_add_requires_a_usable_new_directory(tmp_path: Path) -> None:
         words = ["ring", "add", "--data", str(installation.data), "--path", str(path)]
         return CliRunner().invoke(main, words).output
 
-    assert "none can be made there" in add("/dev/null/x")
-    assert "is device 0 already" in add(installation.data / local_devices(installation)[0].path)
+    assert "cannot be created" in add("/dev/null/x")
+    assert "is already device 0" in add(installation.data / local_devices(installation)[0].path)
     assert "Staged device 1" in add(tmp_path / "extra")
     assert (tmp_path / "extra").is_dir()
 

@@ -272,7 +272,7 @@ def test_a_key_is_located_under_a_policy(operator: Operator) -> None:
         (("locate", "--key", "00", "--policy", "no"), "no policy no"),
         (("set-weight", "9", "1"), "no device 9"),
         (("remove", "9"), "no device 9"),
-        (("add", "--address", "nowhere", "--path", "x"), "none of unix"),
+        (("add", "--address", "nowhere", "--path", "x"), "must be unix"),
         (("add", "--node", "n9", "--path", "x"), "--address"),
         (("add", "--node", "n/9", "--address", "unix:x", "--path", "x"), "node 'n/9'"),
         (("add", "--address", "unix:x", "--path", "x", "--name", "device-1"), "already"),

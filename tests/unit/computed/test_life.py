@@ -527,7 +527,7 @@ def test_affinity_and_anti_affinity(small: ComputeHarness) -> None:
     assert len({row["OS-EXT-SRV-ATTR:host"] for row in together}) == 1
     apart = [small.boot(hints={"group": group_ids["anti-affinity"]}) for _ in range(3)]
     assert len({row["OS-EXT-SRV-ATTR:host"] for row in apart[:2]}) == 2
-    assert "of its group are there already" in apart[2]["fault"]["message"]
+    assert "servers in the anti-affinity group" in apart[2]["fault"]["message"]
 
 
 def test_unscheduled_server_is_deleted_synchronously(site: ComputeHarness) -> None:

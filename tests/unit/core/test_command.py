@@ -29,5 +29,5 @@ def test_missing_or_hanging_command_raises_an_error() -> None:
     """Each error has a message that an operator can act on."""
     with pytest.raises(NotFound, match="not installed"):
         run("no-such-tool-at-all")
-    with pytest.raises(Unavailable, match="did not end"):
+    with pytest.raises(Unavailable, match="did not finish"):
         run("sleep", "60", timeout_s=0.05)

@@ -241,7 +241,7 @@ def test_scaling_policy_is_signalled_as_the_alarms_owner(
     site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
     site.evaluate_alarms()
     site.left.clear()
-    assert "its owner may change nothing" in caplog.text
+    assert "no longer has write access" in caplog.text
     assert site.told() == {"size": 2}
 
 

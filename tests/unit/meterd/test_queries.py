@@ -65,7 +65,7 @@ def test_label_length_is_limited() -> None:
     query = 'label_replace(vector(1),"a","long","","")'
     for _ in range(15):
         query = f'label_join({query},"a","-","a","a")'
-    with pytest.raises(QueryRefused, match="a label has at most"):
+    with pytest.raises(QueryRefused, match="a label value can have at most"):
         asyncio.run(evaluate(MemoryPoints(), query_request(query, series=0)))
 
 

@@ -274,8 +274,8 @@ def test_objects_only_transition_to_colder_classes() -> None:
 @pytest.mark.parametrize(
     ("classes", "text"),
     [
-        ({"STANDARD": "erasure-2-1"}, "that of the bucket"),
-        ({"GLACIER": "erasure-2-1"}, "no storage class that can be mapped"),
+        ({"STANDARD": "erasure-2-1"}, "storage policy of the bucket"),
+        ({"GLACIER": "erasure-2-1"}, "not a storage class that can be mapped"),
         ({"STANDARD_IA": "erasure"}, "policies are replicated-3, erasure-2-1, zfec-2-1"),
     ],
 )

@@ -54,7 +54,7 @@ def test_the_tables_are_views_and_not_copies() -> None:
         (14, b"\x03", "out of range"),
         (16, b"\x00" * 8, "number 0"),
         (32, b"\xff" * 8, "description"),
-        (40, b"\x00" * 8, "header says 0"),
+        (40, b"\x00" * 8, "header specifies 0"),
         (48, b"\x63\x00", "table entry"),
         (48, b"\x04\x00", ""),
         (56, b"\x01", "out of order"),

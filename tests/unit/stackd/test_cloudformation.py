@@ -146,7 +146,7 @@ def test_functions_match_aws_documentation(value: str, answer: Any) -> None:
         ("!Select [3, [a]]", "no value at 3"),
         ("!FindInMap [Map, a, b]", "no mapping"),
         ("!ImportValue away", "No export named away found."),
-        ("!Cidr [10.0.0.0/30, 9, 1]", "not so many"),
+        ("!Cidr [10.0.0.0/30, 9, 1]", "too small for the requested number"),
         ("!Transform {Name: AWS::Include}", "not built"),
         ("!Joyn [a, [b]]", "Fn::Joyn"),
     ],

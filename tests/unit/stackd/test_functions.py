@@ -89,7 +89,7 @@ def test_if_selects_by_condition() -> None:
     assert resolved({"if": ["no", 1, 2]}, conditions=conditions) == 2
     assert resolved(["a", {"if": ["no", 1]}], conditions=conditions) == ["a"]
     assert resolved({"list_join": ["", ["a"], {"if": ["no", ["b"]]}]}, conditions=conditions) == "a"
-    with pytest.raises(TemplateFault, match="asks for itself"):
+    with pytest.raises(TemplateFault, match="refers to itself"):
         resolved({"if": ["loop", 1, 2]}, conditions=conditions)
 
 

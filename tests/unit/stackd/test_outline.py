@@ -27,7 +27,7 @@ def inner(**resource: Any) -> str:
 def outer(**resources: Any) -> dict[str, Any]:
     return {
         "heat_template_version": VERSION,
-        "parameters": {"size": {"type": "number", "default": 5, "description": "how large"}},
+        "parameters": {"size": {"type": "number", "default": 5, "description": "new disk size"}},
         "resources": resources,
     }
 
@@ -65,7 +65,7 @@ def test_validation_reports_parameters_and_their_values(site: OrchestrationHarne
     files = {"inner.yaml": inner(type="last.yaml"), "last.yaml": inner()}
     body = {"template": template, "files": files, "environment": {"parameters": {"size": 7}}}
     result = site.stack("POST", "/validate?show_nested=True", body).body
-    size = {"Type": "Number", "Label": "size", "Description": "how large", "NoEcho": "false"}
+    size = {"Type": "Number", "Label": "size", "Description": "new disk size", "NoEcho": "false"}
     assert result["Parameters"] == {"size": {**size, "Default": 5, "Value": 7, "MinValue": 1}}
     assert result["ParameterGroups"] == template["parameter_groups"]
     nested = result["NestedParameters"]["nested"]

@@ -52,4 +52,4 @@ def test_inherited_environment_counts_for_each_nested_stack(
         site.make(template, files=files)
     submit = site.change if is_later else site.make
     stack = submit(template, files=files, environment={"parameter_defaults": {"a": "x" * 20_000}})
-    assert "at most: delete some" in stack["stack_status_reason"]
+    assert "in total: delete some" in stack["stack_status_reason"]

@@ -230,7 +230,7 @@ def test_stack_stops_when_its_owner_loses_the_role(site: OrchestrationHarness) -
     site.left.add(maker)
     stack = site.made()
     assert stack["stack_status"] == "CREATE_FAILED"
-    assert "takes it over" in stack["stack_status_reason"]
+    assert "take ownership" in stack["stack_status_reason"]
     path = f"/stacks/one/{response.body['stack']['id']}"
     assert site.stack("DELETE", path, who="demo:admin").status == 204
     assert site.made()["stack_status"] == "DELETE_COMPLETE"

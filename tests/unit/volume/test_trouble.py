@@ -252,7 +252,7 @@ def test_unexpected_error_ends_the_attachment(making: bool) -> None:
             objects.error = MemoryError()
         await disk.write(0, b"b" * B)
         for _ in range(2):
-            with pytest.raises(Bug, match="begin again"):
+            with pytest.raises(Bug, match="attach the volume again"):
                 await disk.flush()
         with pytest.raises(Bug):
             disk.check()
