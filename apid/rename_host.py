@@ -15,7 +15,7 @@ from core.errors import Conflict
 from core.sql import rows
 from core.sql.database import Connection
 
-NAMED = {  # The column that holds a host name, by table.
+HOST_COLUMNS = {  # The column that holds a host name, by table.
     "block_service": "host",
     "compute_host": "name",
     "compute_provider": "name",
@@ -88,5 +88,8 @@ async def _tables(db: Connection) -> set[str]:
 
 def _columns(table_names: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str], str]]:
     """Return (table, host name column, name suffix) for each existing table."""
-    tables = [sa.table(name, sa.column(NAMED[name])) for name in sorted(NAMED.keys() & table_names)]
+    tables = [
+        sa.table(name, sa.column(HOST_COLUMNS[name]))
+        for name in sorted(HOST_COLUMNS.keys() & table_names)
+    ]
     return [(table, table.c[0], end) for table in tables for end in ENDS.get(table.name, ("",))]

@@ -183,7 +183,7 @@ class PortAPI:
         server's ID.
         """
         port_rows = await rows.filter_in(db, ports.TABLE, "id", port_ids, "created_us", "id")
-        return await _ports(db, await self._ports.shown(db, port_rows)) if port_rows else []
+        return await _ports(db, await self._ports.render_views(db, port_rows)) if port_rows else []
 
     async def create_port(
         self,

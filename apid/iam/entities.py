@@ -43,8 +43,8 @@ async def get_entity(request: IamRequest, kind: str) -> Row:
     return await members.get(request.db, request.project_id, kind, name)
 
 
-def render_entity(request: IamRequest, row: Row, *, whole: bool = False) -> dict[str, Any]:
-    """Render a user, group or role for a response. If `whole` is true, include its tags."""
+def render_entity(request: IamRequest, row: Row, *, detailed: bool = False) -> dict[str, Any]:
+    """Render a user, group or role for a response. If `detailed` is true, include its tags."""
     kind = row["kind"].capitalize()
     rendered = {
         "Path": row["path"],
@@ -57,7 +57,7 @@ def render_entity(request: IamRequest, row: Row, *, whole: bool = False) -> dict
         rendered["AssumeRolePolicyDocument"] = render_document(row["trust"])
         rendered["Description"] = row["description"] or None
         rendered["MaxSessionDuration"] = row["session_max_s"]
-    return {**rendered, "Tags": render_tags(row["tags"]) or None} if whole else rendered
+    return {**rendered, "Tags": render_tags(row["tags"]) or None} if detailed else rendered
 
 
 async def create(request: IamRequest, kind: str) -> Result:
@@ -74,16 +74,20 @@ async def create(request: IamRequest, kind: str) -> Result:
         row["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
         row["session_max_s"] = _session_max_s(request)
     entity = await members.create(request.db, request.authority, row)
-    return {kind.capitalize(): render_entity(request, entity, whole=kind != GROUP)}
+    return {kind.capitalize(): render_entity(request, entity, detailed=kind != GROUP)}
 
 
 def _session_max_s(request: IamRequest) -> int:
     return request.number_of("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
 
 
-async def show(asked: IamRequest, kind: str) -> Result:
+async def show(iam_request: IamRequest, kind: str) -> Result:
     """Return the user, group or role that the request names, with its tags."""
-    return {kind.capitalize(): render_entity(asked, await get_entity(asked, kind), whole=True)}
+    return {
+        kind.capitalize(): render_entity(
+            iam_request, await get_entity(iam_request, kind), detailed=True
+        )
+    }
 
 
 async def show_user(request: IamRequest) -> Result:
@@ -96,7 +100,7 @@ async def show_user(request: IamRequest) -> Result:
     if request.holder.policies is not None:
         caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
         assert caller_row is not None, "the access key belongs to this user"
-        return {"User": render_entity(request, caller_row, whole=True)}
+        return {"User": render_entity(request, caller_row, detailed=True)}
     person = await users.get(request.db, identity.user_id)
     row = {**person, "kind": USER, "path": "/", "tags": {}}
     return {"User": render_entity(request, row)}

@@ -78,11 +78,11 @@ async def _get_mutable_policy(request: IamRequest) -> Row:
 
 
 def _render_policy(
-    request: IamRequest, row: Row, count: int, *, whole: bool = False
+    request: IamRequest, row: Row, count: int, *, detailed: bool = False
 ) -> dict[str, Any]:
     """Render a policy that has `count` attachments.
 
-    If `whole` is true, include its description and tags.
+    If `detailed` is true, include its description and tags.
     """
     is_own = "path" in row
     rendered = {
@@ -97,19 +97,19 @@ def _render_policy(
         "CreateDate": format_time(row["created_us"] if is_own else 0),
         "UpdateDate": format_time(row["updated_us"] if is_own else 0),
     }
-    if whole and is_own:
+    if detailed and is_own:
         rendered["Description"] = row["description"] or None
         rendered["Tags"] = render_tags(row["tags"]) or None
     return rendered
 
 
-def _render_version(row: Row, version: Row, *, whole: bool = False) -> dict[str, Any]:
+def _render_version(row: Row, version: Row, *, detailed: bool = False) -> dict[str, Any]:
     rendered = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
         "CreateDate": format_time(version["created_us"]),
     }
-    return {**rendered, "Document": render_document(version["document"])} if whole else rendered
+    return {**rendered, "Document": render_document(version["document"])} if detailed else rendered
 
 
 async def create(request: IamRequest) -> Result:
@@ -122,14 +122,14 @@ async def create(request: IamRequest) -> Result:
         "tags": merged({}, request.tags()),
     }
     policy_row = await policies.create(request.db, request.authority, row, request.policy())
-    return {"Policy": _render_policy(request, policy_row, 0, whole=True)}
+    return {"Policy": _render_policy(request, policy_row, 0, detailed=True)}
 
 
-async def show(asked: IamRequest) -> Result:
+async def show(iam_request: IamRequest) -> Result:
     """Handle GetPolicy."""
-    row = await _get_policy(asked)
-    counts = await policies.attachment_counts(asked.db, asked.project_id)
-    return {"Policy": _render_policy(asked, row, counts.get(row["id"], 0), whole=True)}
+    row = await _get_policy(iam_request)
+    counts = await policies.attachment_counts(iam_request.db, iam_request.project_id)
+    return {"Policy": _render_policy(iam_request, row, counts.get(row["id"], 0), detailed=True)}
 
 
 async def list_all(request: IamRequest) -> Result:
@@ -214,7 +214,7 @@ async def show_version(request: IamRequest) -> Result:
     """Handle GetPolicyVersion."""
     row = await _get_policy(request)
     version = await _version(request, row)
-    return {"PolicyVersion": _render_version({"default_version": 1, **row}, version, whole=True)}
+    return {"PolicyVersion": _render_version({"default_version": 1, **row}, version, detailed=True)}
 
 
 async def list_versions(request: IamRequest) -> Result:

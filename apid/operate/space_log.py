@@ -14,26 +14,26 @@ from apid.operate.space import Point
 from core.installation import Installation
 
 FILE = "space.log"
-KEPT = 24 * 92
+SAMPLES_MAX = 24 * 92
 
 
 def history(installation: Installation) -> list[Point]:
     """Return the recorded samples, oldest first, skipping unreadable lines."""
     points = []
     with contextlib.suppress(OSError):
-        for line in (installation.data / FILE).read_bytes().splitlines()[-KEPT:]:
+        for line in (installation.data / FILE).read_bytes().splitlines()[-SAMPLES_MAX:]:
             with contextlib.suppress(msgspec.MsgspecError, TypeError):
                 points.append(Point(*msgspec.json.decode(line, type=tuple[int, int, int])))
     return points
 
 
 def note(installation: Installation, point: Point) -> None:
-    """Append a sample, and trim the log to `KEPT` lines once it exceeds twice that."""
+    """Append a sample, and trim the log to `SAMPLES_MAX` lines once it exceeds twice that."""
     path = installation.data / FILE
     with path.open("ab") as file:
         file.write(msgspec.json.encode(point) + b"\n")
     lines = path.read_bytes().splitlines(keepends=True)
-    if len(lines) > 2 * KEPT:
+    if len(lines) > 2 * SAMPLES_MAX:
         new = path.with_suffix(".new")
-        new.write_bytes(b"".join(lines[-KEPT:]))
+        new.write_bytes(b"".join(lines[-SAMPLES_MAX:]))
         new.replace(path)

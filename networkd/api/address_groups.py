@@ -65,7 +65,7 @@ class AddressGroups(Resource):
             Route("PUT", f"{single}/remove_addresses", "remove_addresses", self.take, 200, _any),
         ]
 
-    async def shown(self, db: Connection, group_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
         del db
         return [
             {
@@ -96,7 +96,7 @@ class AddressGroups(Resource):
             )
         await super().delete(db, context, row)
 
-    def _given(self, call: ApiRequest, convert: Convert = ADDRESSES) -> list[str]:
+    def _parse_body(self, call: ApiRequest, convert: Convert = ADDRESSES) -> list[str]:
         item = call.body.get(self.singular, call.body)
         if not isinstance(item, dict) or set(item) != {"addresses"}:
             raise malformed("The body must be an address group with its addresses.")
@@ -117,7 +117,7 @@ class AddressGroups(Resource):
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add addresses to a group, rejecting any that it already contains."""
-        requested = self._given(call)
+        requested = self._parse_body(call)
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -140,7 +140,7 @@ class AddressGroups(Resource):
         Any address that is not in the group causes a 404, including one that is not a valid
         network.
         """
-        requested = self._given(call, array(address_or_cidr))
+        requested = self._parse_body(call, array(address_or_cidr))
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,

@@ -189,7 +189,9 @@ class Agents:
             agent = await self._agent(db, call, L3_AGENT)
             router_rows = await rows.filter_by(db, routers.TABLE, host=agent["host"])
             return {
-                "routers": [_public(view) for view in await self._routers.shown(db, router_rows)]
+                "routers": [
+                    _public(view) for view in await self._routers.render_views(db, router_rows)
+                ]
             }
 
     def _named(self, call: ApiRequest, name: str) -> str:
@@ -269,7 +271,9 @@ class Agents:
                 if agent["host"] in await self._serving(db, row["id"])
             ]
             return {
-                "networks": [_public(view) for view in await self._networks.shown(db, network_rows)]
+                "networks": [
+                    _public(view) for view in await self._networks.render_views(db, network_rows)
+                ]
             }
 
     async def add_network(self, call: ApiRequest) -> ApiResponse:

@@ -84,7 +84,7 @@ class FloatingIps(Resource):
         "port_forwardings": SHOWN_ONLY,
     }
 
-    async def shown(self, db: Connection, floating_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, floating_rows: list[Row]) -> list[View]:
         """Render floating IPs with their port details and the status that hosts report."""
         inner = [row["port_id"] for row in floating_rows if row["port_id"]]
         targets = {
@@ -303,7 +303,7 @@ class Forwardings(Resource):
         """Restrict queries to the floating IP in the request path."""
         return [self.table.c.floatingip_id == context.variables["floatingip_id"]]
 
-    async def shown(self, db: Connection, forwarding_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, forwarding_rows: list[Row]) -> list[View]:
         """Render port forwardings, with their floating IP's project as the policy target."""
         owners: dict[str, Row] = {}
         for row in forwarding_rows:

@@ -81,7 +81,7 @@ class Networks(Resource):
         table = self.table
         return [*super().visibility_conditions(context), table.c.shared, table.c.external]
 
-    async def shown(self, db: Connection, network_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, network_rows: list[Row]) -> list[View]:
         """Render networks with their subnet IDs and the status that hosts report."""
         table = network.subnet
         columns = sa.select(table.c.network_id, table.c.id).order_by(table.c.created_us, table.c.id)

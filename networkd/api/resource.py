@@ -143,7 +143,7 @@ class Resource:
         del context
         return []
 
-    async def shown(self, db: Connection, resource_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, resource_rows: list[Row]) -> list[View]:
         """Render rows as an administrator sees them.
 
         Keys that start with `_` are only for policy.
@@ -272,7 +272,7 @@ class Resource:
         statement = sa.select(self.table).where(self.table.c.id == name, *self.within(context))
         row = await rows.fetch_one(db, statement)
         if row is not None:
-            view = (await self.shown(db, [row]))[0]
+            view = (await self.render_views(db, [row]))[0]
             if self._visible(context, view, {}) is not None:
                 return row, view
         raise absent(self.what, name)
@@ -286,7 +286,7 @@ class Resource:
     ) -> Sequence[View]:
         """Return the caller's views of rows, in the order of `names`."""
         rows_by_id = {row["id"]: row for row in await rows.filter_in(db, self.table, "id", names)}
-        views = await self.shown(db, [rows_by_id[name] for name in names])
+        views = await self.render_views(db, [rows_by_id[name] for name in names])
         decisions: dict[Any, bool] = {}
         return [
             chosen(self._visible(context, view, decisions) or view, frozenset()) for view in views
@@ -312,7 +312,7 @@ class Resource:
                 conditions.append(self.table.c[self.flags[name]].in_(booleans))
         remembered: dict[Any, bool] = {}
         async with self.service.database.read() as db:
-            all_views = await self.shown(
+            all_views = await self.render_views(
                 db, await rows.fetch_all(db, sa.select(self.table).where(*conditions))
             )
         views = [

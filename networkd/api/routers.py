@@ -100,7 +100,7 @@ class Routers(Resource):
             ),
         ]
 
-    async def shown(self, db: Connection, router_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, router_rows: list[Row]) -> list[View]:
         """Render routers with their gateway addresses and the status that hosts report."""
         gateways = [row["gateway_port_id"] for row in router_rows if row["gateway_port_id"]]
         addresses = await ports.addresses_of(db, gateways)

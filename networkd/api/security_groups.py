@@ -89,7 +89,7 @@ class SecurityGroups(Resource):
             async with self.service.database.write() as db:
                 await security_groups.ensure_default(db, self.service, project_id)
 
-    async def shown(self, db: Connection, group_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
         """Render security groups with their rules."""
         rules = await security_groups.rules_of(db, [row["id"] for row in group_rows])
         return [
@@ -186,7 +186,7 @@ class SecurityGroupRules(Resource):
         "belongs_to_default_sg": SHOWN_ONLY,
     }
 
-    async def shown(self, db: Connection, rule_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, rule_rows: list[Row]) -> list[View]:
         """Render rules with the policy attributes of their groups."""
         table = security_group.security_group
         homes: dict[str, Row] = {}

@@ -83,7 +83,7 @@ class SubnetPools(Resource):
         """Return the visibility conditions: the caller's pools and shared pools."""
         return [*super().visibility_conditions(context), self.table.c.shared]
 
-    async def shown(self, db: Connection, pool_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, pool_rows: list[Row]) -> list[View]:
         del db
         plain_ones = (
             "name",
@@ -174,7 +174,7 @@ class SubnetPools(Resource):
             )
         await super().delete(db, context, row)
 
-    def _given(self, call: ApiRequest) -> list[str]:
+    def _parse_body(self, call: ApiRequest) -> list[str]:
         body = call.body.get("subnetpool", call.body)
         if not isinstance(body, dict) or set(body) != {"prefixes"}:
             raise malformed("The request body must contain only prefixes.")
@@ -190,7 +190,7 @@ class SubnetPools(Resource):
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add prefixes to a subnet pool."""
-        requested = self._given(call)
+        requested = self._parse_body(call)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "add_prefixes", target_of(view))
@@ -199,7 +199,7 @@ class SubnetPools(Resource):
 
     async def take(self, call: ApiRequest) -> dict[str, Any]:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
-        requested = self._given(call)
+        requested = self._parse_body(call)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "remove_prefixes", target_of(view))

@@ -105,7 +105,7 @@ class Subnets(Resource):
             self.table.c.network_id.in_(visible_networks),
         ]
 
-    async def shown(self, db: Connection, subnet_rows: list[Row]) -> list[View]:
+    async def render_views(self, db: Connection, subnet_rows: list[Row]) -> list[View]:
         """Render subnets with the policy attributes of their networks."""
         table = network.network
         columns = sa.select(table.c.id, table.c.project_id, table.c.shared, table.c.external)

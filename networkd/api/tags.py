@@ -61,7 +61,7 @@ class Tags:
         await rows.update(db, self._kind.table, row["id"], {"tags": tags})
         await touch(db, self._service, self._kind.table, row["id"])
 
-    def _given(self, call: ApiRequest) -> list[str]:
+    def _parse_body(self, call: ApiRequest) -> list[str]:
         if set(call.body) != {"tags"}:
             raise malformed("Invalid tags body")
         return tags_in_order(call.body["tags"], "tags")
@@ -79,14 +79,14 @@ class Tags:
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all tags of a resource."""
-        tags = self._given(call)
+        tags = self._parse_body(call)
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), tags)
         return {"tags": tags}
 
     async def extend(self, call: ApiRequest) -> dict[str, Any]:
         """Add several tags to a resource."""
-        tags = self._given(call)
+        tags = self._parse_body(call)
         async with self._service.database.write() as db:
             row = await self._row(db, call)
             merged = sorted({*row["tags"], *tags})

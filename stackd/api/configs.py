@@ -20,7 +20,7 @@ from stackd.service import Service
 
 TABLE = software_configs.TABLE
 TOP = "/v1/{project_id}/software_configs"
-GIVEN = ObjectSchema(
+REQUEST_BODY = ObjectSchema(
     {
         "name": text(1, 255),
         "group": text(0, 255),
@@ -50,14 +50,14 @@ class Configs:
                 "software_configs:create",
                 self.create,
                 200,
-                GIVEN,
+                REQUEST_BODY,
                 body_bytes_max=software_configs.CONFIG_BYTES_MAX,
             ),
             Route("GET", item_path, "software_configs:show", self.show),
             Route("DELETE", item_path, "software_configs:delete", self.delete, 204),
         ]
 
-    async def _one(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
         require_own_project(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
@@ -98,7 +98,7 @@ class Configs:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a software config, including its content."""
         async with self._database.read() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
         return {
             "software_config": hidden_parameters.config(call, software_configs.render_config(row))
         }
@@ -106,5 +106,5 @@ class Configs:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a software config."""
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])

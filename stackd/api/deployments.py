@@ -28,7 +28,7 @@ TOP = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # Per project.
 OF_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
-GIVEN = ObjectSchema(
+REQUEST_BODY = ObjectSchema(
     {
         "config_id": text(1, 64),
         "server_id": text(1, 255),
@@ -54,7 +54,7 @@ class Deployments:
         item_path = TOP + "/{deployment_id}"
         return [
             Route("GET", TOP, "software_deployments:index", self.index),
-            Route("POST", TOP, "software_deployments:create", self.create, 200, GIVEN),
+            Route("POST", TOP, "software_deployments:create", self.create, 200, REQUEST_BODY),
             Route(
                 "GET",
                 f"{TOP}/metadata/{{server_id}}",
@@ -62,11 +62,11 @@ class Deployments:
                 self.metadata,
             ),
             Route("GET", item_path, "software_deployments:show", self.show),
-            Route("PUT", item_path, "software_deployments:update", self.update, 200, GIVEN),
+            Route("PUT", item_path, "software_deployments:update", self.update, 200, REQUEST_BODY),
             Route("DELETE", item_path, "software_deployments:delete", self.delete, 204),
         ]
 
-    async def _one(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
         require_own_project(call)
         name = call.variables["deployment_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -140,13 +140,13 @@ class Deployments:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one deployment."""
         async with self._database.read() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
         return {"software_deployment": hidden_parameters.deployment(call, _render(row))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a deployment's config or record its result."""
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             changes = await self._checked(db, call) | {"updated_us": self._service.now_us()}
             await rows.update(db, TABLE, row["id"], changes)
         return {"software_deployment": _render({**row, **changes})}
@@ -154,7 +154,7 @@ class Deployments:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a deployment."""
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 

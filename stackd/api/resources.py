@@ -113,7 +113,7 @@ class Resources:
                     owned_resources += await self._within(db, nested_stack, depth - 1)
         return owned_resources
 
-    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and resource named in the path. Raises Fault 404."""
         owner, name = await find_stack(db, call), call.variables["resource_name"]
         for row in await stacks.resources_by_name(db, owner["id"], name):
@@ -126,7 +126,7 @@ class Resources:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one resource with its attributes."""
         async with self._database.read() as db:
-            owner, row = await self._one(db, call)
+            owner, row = await self._load_addressed(db, call)
             resource_rows = await stacks.resources_of(db, owner["id"])
             parents = await _parent_resources(db, owner)
             if await hidden_parameters.withholds(db, call, owner):
@@ -143,7 +143,7 @@ class Resources:
         For a server with Heat agents, this includes its software deployments.
         """
         async with self._database.read() as db:
-            owner, row = await self._one(db, call)
+            owner, row = await self._load_addressed(db, call)
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
                 task = ResourceContext(self._service, owner, row, row["properties"])
@@ -164,7 +164,7 @@ class Resources:
         if not isinstance(call.body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
         async with self._database.write() as db:
-            owner, row = await self._one(db, call)
+            owner, row = await self._load_addressed(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
@@ -191,7 +191,7 @@ class Resources:
         payload = _signal_data(call)
         if "unset_hook" in payload:
             async with self._database.together() as db:
-                owner, row = await self._one(db, call)
+                owner, row = await self._load_addressed(db, call)
                 paused = await _paused_retired(db, owner["id"], row["name"])
                 hook = str(payload["unset_hook"])
                 for target in [
@@ -200,7 +200,7 @@ class Resources:
                     await self._clear(db, owner, target, hook)
             return
         async with self._database.read() as db:
-            _, row = await self._one(db, call)
+            _, row = await self._load_addressed(db, call)
         await self._deliver_signal(row, payload)
 
     async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:

@@ -31,7 +31,7 @@ from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources.server import creates_volumes
 from stackd.service import Service
 
-GIVEN = ObjectSchema({"name": nullable(text(0, 255))})
+REQUEST_BODY = ObjectSchema({"name": nullable(text(0, 255))})
 # Types that snapshots do not support. The first two have no property for their own image or backup.
 # The template of the last may have changed by the time of a restore.
 NOT_KEPT = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
@@ -49,7 +49,7 @@ class Snapshots:
         top, item_path = f"{ONE}/snapshots", f"{ONE}/snapshots/{{snapshot_id}}"
         return [
             Route("GET", top, "stacks:list_snapshots", self.index),
-            Route("POST", top, "stacks:snapshot", self.create, 200, GIVEN),
+            Route("POST", top, "stacks:snapshot", self.create, 200, REQUEST_BODY),
             Route("GET", item_path, "stacks:show_snapshot", self.show),
             Route("DELETE", item_path, "stacks:delete_snapshot", self.delete, 204),
             Route(
@@ -61,7 +61,7 @@ class Snapshots:
             ),
         ]
 
-    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and snapshot named in the path. Raises Fault 404."""
         stack, name = await find_stack(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
@@ -79,7 +79,7 @@ class Snapshots:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one snapshot with its data."""
         async with self._database.read() as db:
-            stack, row = await self._one(db, call)
+            stack, row = await self._load_addressed(db, call)
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
             member_data = await self._service.offload(hidden_parameters.handed_over, row["data"])
             row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, member_data)
@@ -107,7 +107,7 @@ class Snapshots:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a snapshot with its images and backups."""
         async with self._database.together() as db:
-            stack, row = await self._one(db, call)
+            stack, row = await self._load_addressed(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still in progress.")
             if row["id"] == restore.of(stack["former"]).get("id"):
@@ -124,7 +124,7 @@ class Snapshots:
         """Start restoring the stack from a snapshot."""
         check_rights(call)
         async with self._database.read() as db:
-            stack, row = await self._one(db, call)
+            stack, row = await self._load_addressed(db, call)
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
@@ -137,7 +137,7 @@ class Snapshots:
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:
-            stack, _ = await self._one(db, call)
+            stack, _ = await self._load_addressed(db, call)
             check_not_in_progress(stack)
             if stack["action"] == stacks.SUSPEND:  # A suspended server cannot be rebuilt.
                 text_ = "Restoring a stack when it is suspended is not supported: resume it first."

@@ -619,7 +619,7 @@ class ConvergePass(ReconcilePass):
                 return
             if not await kind.check_create_complete(task):
                 return
-            attributes = await kind.tell(task)
+            attributes = await kind.get_attributes(task)
             reference, hook = (
                 kind.reference({**row, "attributes": attributes}),
                 f"post-{row['action'].lower()}",
@@ -799,7 +799,7 @@ class ConvergePass(ReconcilePass):
         for name in sorted(design.told & current.keys()):
             row = current[name]
             try:
-                attributes = await kind_of(row["kind"], name).tell(self._task(row))
+                attributes = await kind_of(row["kind"], name).get_attributes(self._task(row))
                 if attributes != row["attributes"]:
                     row["attributes"] = attributes
                     async with self.writing() as db:

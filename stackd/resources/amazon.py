@@ -137,11 +137,13 @@ class Translated(ResourceType):
     async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         return await self.native.check_action_complete(self.inside(task), action)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the AWS attributes, derived from the native type's attributes."""
-        return self.told(task, await self.native.tell(self.inside(task)))
+        return self.map_attributes(task, await self.native.get_attributes(self.inside(task)))
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Map native attributes to their AWS names."""
         del task, native_attributes
         return {}

@@ -331,7 +331,7 @@ class Instance(ResourceType):
             with contextlib.suppress(NotFound):
                 await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the instance's attributes, with its first fixed and floating IPs.
 
         Without a floating IP, the public address is the fixed IP.
@@ -476,7 +476,9 @@ class Volume(Translated):
         name = name_and_tags(values).get("name")
         return native_properties | ({"name": name} if name else {})
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         del native_attributes
         return {"VolumeId": task.id}
 
@@ -510,7 +512,9 @@ class Key(Translated):
     def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
         return {"name": values["KeyName"], "public_key": values["PublicKeyMaterial"]}
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         del native_attributes
         return {"KeyPairId": task.id}
 

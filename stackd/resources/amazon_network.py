@@ -84,7 +84,7 @@ class Vpc(ResourceType):
             await task.ask("DELETE", f"{BASE}/routers/{task.data['router']}")
         await task.ask("DELETE", f"{BASE}/networks/{task.id}")
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the VPC's ID, CIDR block and default security group."""
         response = await task.ask("GET", f"{BASE}/security-groups?name=default")
         default = [group["id"] for group in response["security_groups"]]
@@ -140,7 +140,7 @@ class Subnet(ResourceType):
             await task.ask("PUT", path, {"subnet_id": task.id})
         await task.ask("DELETE", f"{BASE}/subnets/{task.id}")
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes, taken from the subnet's properties."""
         values = task.properties
         copied = {name: values[name] for name in ("VpcId", "CidrBlock")}
@@ -161,7 +161,7 @@ class InternetGateway(ResourceType):
         """Return the row's ID, because there is no physical resource."""
         return str(task.row["id"])
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         return {"InternetGatewayId": task.id}
 
 
@@ -248,7 +248,7 @@ class RouteTable(ResourceType):
         task.data["router"] = await router_of(task, task.properties["VpcId"])
         return str(task.row["id"])
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         return {"RouteTableId": task.id}
 
 
@@ -408,7 +408,9 @@ class SecurityGroup(Translated):
         native_properties = {"description": values["GroupDescription"], "rules": rules}
         return native_properties | ({"name": called} if called else {})
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         del native_attributes
         return {"GroupId": task.id, "Id": task.id, "VpcId": task.properties["VpcId"] or ""}
 
@@ -485,7 +487,9 @@ class NetworkInterface(Translated):
         inside.properties = {**inside.properties, "network": network}
         return await self.native.create(inside)
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         address = native_attributes["fixed_ips"][0]["ip_address"]
         return {"Id": task.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
@@ -525,7 +529,7 @@ class Eip(ResourceType):
         """Release the floating IP."""
         await task.ask("DELETE", f"{BASE}/floatingips/{task.id}")
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the floating IP's ID and address."""
         response = await task.ask("GET", f"{BASE}/floatingips/{task.id}")
         return {"AllocationId": task.id, "PublicIp": response["floatingip"]["floating_ip_address"]}

@@ -165,9 +165,9 @@ class Instances(AutoScalingGroup):
             }
         await super().plan(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including its instances' addresses."""
-        group_attributes = await super().tell(task)
+        group_attributes = await super().get_attributes(task)
         addresses = [member.get("PublicIp", "") for member in group_attributes[MEMBERS].values()]
         return {**group_attributes, "InstanceList": ",".join(addresses)}
 
@@ -289,7 +289,7 @@ class Policy(ScalingPolicy):
         }
         return super().validate_properties(native, location)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the policy's signal URL as `AlarmUrl`."""
         return {"AlarmUrl": self.url(task)}
 

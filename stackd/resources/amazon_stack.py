@@ -44,7 +44,7 @@ class AmazonStack(Nested):
         """Return `TimeoutInMinutes`, or the inherited timeout if it is unset."""
         return task.properties["TimeoutInMinutes"] or super().timeout_min(task)
 
-    def wanted(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition, moving the template out of `task.data`."""
         if "template" not in task.data:
             raise TemplateFault("its template is not available until the resource is created")
@@ -55,9 +55,9 @@ class AmazonStack(Nested):
         # Any project member could have written that object.
         return msgspec.structs.replace(definition, admins=())
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs as `Outputs.NAME` attributes."""
-        nested_attributes = await super().tell(task)
+        nested_attributes = await super().get_attributes(task)
         outputs = {f"Outputs.{name}": value for name, value in nested_attributes["outputs"].items()}
         failures = {
             f"Outputs.{name}": error for name, error in nested_attributes.get(FAILURES, {}).items()

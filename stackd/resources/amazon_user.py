@@ -75,7 +75,7 @@ class User(IamKind):
         """Delete the user. This fails if keys or policies were added outside the stack."""
         await _call_iam(task, "DeleteUser", UserName=task.id)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         return {"Arn": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Arn"]}
 
 
@@ -118,7 +118,7 @@ class AccessKey(IamKind):
             task, "DeleteAccessKey", UserName=task.properties["UserName"], AccessKeyId=task.id
         )
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         return {"SecretAccessKey": task.data.get("key"), "UserName": task.properties["UserName"]}
 
 

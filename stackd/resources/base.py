@@ -401,7 +401,7 @@ class ResourceType:
     async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
         """Act on a signal, in the transaction that records it."""
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the resource's attributes."""
         del task
         return {}

@@ -142,7 +142,7 @@ class Container(ResourceType):
         await store.ask(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
         return False
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the container's URLs, usage and headers."""
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
@@ -232,7 +232,9 @@ class Bucket(Translated):
             raise TemplateFault(text, "BucketName")
         return {"name": bucket}
 
-    def told(self, task: ResourceContext, native_attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
         return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": native_attributes["DomainName"]}
 
 

@@ -186,7 +186,7 @@ class Deployment(Handle):
             return current_attributes
         return dict.fromkeys(current_attributes, UNKNOWN) | {LATER: True}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the agent's output values by name, with None for omitted outputs."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
@@ -288,7 +288,7 @@ class DeploymentGroup(ResourceGroup):
         del task
         return {}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return each output as a map from member name to value."""
         members = await self.held(task)
         names = {name for row in members for name in row["attributes"]}

@@ -117,7 +117,7 @@ class RandomString(ResourceType):
     def _any(self, env: Any, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the generated string as `value`."""
         return {"value": task.data["value"]}
 
@@ -148,7 +148,7 @@ class Value(ResourceType):
         del current_attributes, changed
         return {"value": after["value"]}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the `value` property."""
         return {"value": task.properties["value"]}
 
@@ -198,7 +198,7 @@ class SoftwareConfig(ResourceType):
             ):
                 raise NotFound("NotFound", "the software config no longer exists")
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the config text."""
         return {"config": self.text(task.properties)}
 
@@ -216,7 +216,7 @@ class StructuredConfig(SoftwareConfig):
         """Return the config serialized as JSON."""
         return software_deployments.text_of(values["config"])
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the structured config."""
         return {"config": task.properties["config"]}
 
@@ -264,7 +264,7 @@ class SoftwareComponent(SoftwareConfig):
         """Return the configs serialized as JSON."""
         return software_deployments.text_of({"configs": values["configs"]})
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return all of the component's configs."""
         document = {"configs": task.properties["configs"]}
         return {**document, "config": document}
@@ -309,7 +309,7 @@ class MultipartMime(SoftwareConfig):
         task.properties = {**task.properties, "config": task.data["text"]}
         return await super().create(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the assembled MIME message."""
         return {"config": task.data["text"]}
 
@@ -432,7 +432,7 @@ class TestResource(Waiting):
             return dict.fromkeys(current_attributes, UNKNOWN)
         return {"output": after["value"], **more}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the value as `output`, plus the configured attributes."""
         return {"output": task.properties["value"], **task.properties["attributes"]}
 

@@ -82,7 +82,7 @@ class Nested(ResourceType):
 
     only_waits = any_attribute = True
 
-    def wanted(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Return the nested stack's definition. Raises TemplateFault."""
         raise NotImplementedError
 
@@ -100,7 +100,9 @@ class Nested(ResourceType):
 
     def _check(self, task: ResourceContext) -> ResolvedTemplate:
         facts = {"name": task.generated_name(), "id": "", "project_id": task.stack["project_id"]}
-        return ResolvedTemplate(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
+        return ResolvedTemplate(
+            self.nested_definition(task), stacks.facts_of(facts), evaluate=Expressions()
+        )
 
     async def create(self, task: ResourceContext) -> str:
         """Insert the nested stack in the parent's transaction and return its ID."""
@@ -114,7 +116,7 @@ class Nested(ResourceType):
             owner_id=owner["id"],
             root_id=owner["root_id"],
             timeout_min=self.timeout_min(task),
-            wanted=msgspec.to_builtins(self.wanted(task)),
+            wanted=msgspec.to_builtins(self.nested_definition(task)),
         )
         async with task.service.database.write() as db:
             await stacks.insert(db, task.service, inner)
@@ -190,7 +192,7 @@ class Nested(ResourceType):
         """Start updating the nested stack to its new definition."""
         del changed
         await self.plan(task)
-        definition = msgspec.to_builtins(self.wanted(task))
+        definition = msgspec.to_builtins(self.nested_definition(task))
         inner = await self.inner(task)
         grown_bytes = quota.size_of(definition) - inner["brief"].get("bytes", 0)
         async with task.service.database.read() as db:
@@ -249,7 +251,7 @@ class Nested(ResourceType):
         predicted["outputs"] = values
         return predicted | {MEMBERS: _members(design)} if _referenced_members(task) else predicted
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs, both under `outputs` and by name."""
         inner = await self.inner(task)
         async with task.service.database.read() as db:
@@ -330,7 +332,7 @@ class Stack(Nested):
         """Return the `timeout` property, or the inherited timeout if it is unset."""
         return task.properties["timeout"] or super().timeout_min(task)
 
-    def wanted(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from `template` and `parameters`."""
         values = task.properties
         return self._inside(task, loaded(values["template"]), values["parameters"])
@@ -338,7 +340,11 @@ class Stack(Nested):
     def sample(self, task: ResourceContext) -> StackDefinition | None:
         """Return the full definition once the template and parameter names are known."""
         values = task.properties
-        return None if UNKNOWN in (values["template"], values["parameters"]) else self.wanted(task)
+        return (
+            None
+            if UNKNOWN in (values["template"], values["parameters"])
+            else self.nested_definition(task)
+        )
 
 
 class File(Nested):
@@ -359,7 +365,7 @@ class File(Nested):
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
         """Return the full definition, or None while the property names are unknown."""
-        return self.wanted(task) if task.properties else None
+        return self.nested_definition(task) if task.properties else None
 
     def given(self, task: ResourceContext) -> dict[str, Any]:
         """Return the parameter values, excluding nulls and internal properties."""
@@ -369,7 +375,7 @@ class File(Nested):
             if value is not None and key not in {SOURCES, FACADE, ASKED}
         }
 
-    def wanted(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from the template file.
 
         As in Heat, null means the parameter's default, or else its type's empty value.
@@ -433,7 +439,7 @@ class ResourceGroup(Nested):
         """Return the group's update policy."""
         return task.properties.get(POLICY) or {}
 
-    def wanted(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition with all members.
 
         Under a batch policy, each member depends on the member one batch earlier.
@@ -514,7 +520,7 @@ class ResourceGroup(Nested):
         more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
         return {**more, **predicted, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the members' references in order, and their attributes."""
         member_rows = sorted(await self.held(task), key=lambda row: int(row["name"]))
         refs = {row["name"]: _reference(row) for row in member_rows}

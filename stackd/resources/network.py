@@ -344,9 +344,9 @@ class Port(NetworkKind):
             ]
         return fields
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the port's attributes, including its network and subnet details."""
-        port = await super().tell(task)
+        port = await super().get_attributes(task)
         names = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
         subnets = [await task.ask("GET", f"{BASE}/subnets/{name}") for name in names]
         network = (await task.ask("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
@@ -364,7 +364,7 @@ class Port(NetworkKind):
             and not changed["no_fixed_ips"]
             and task.row["properties"].get("no_fixed_ips")
         ):
-            network = (await self.tell(task))["network"]
+            network = (await self.get_attributes(task))["network"]
             usual = [{"subnet": subnet_id} for subnet_id in network["subnets"][:1]]
             changed = {**changed, "fixed_ips": task.properties["fixed_ips"] or usual}
         await super().update(

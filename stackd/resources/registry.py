@@ -92,11 +92,11 @@ class External(ResourceType):
         if action == CHECK:
             await self.create(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes as the underlying resource type reports them."""
         kind = self._other(task)
         usual = {name: schema.default for name, schema in kind.properties.items()}
-        return await kind.tell(ResourceContext(task.service, task.stack, task.row, usual))
+        return await kind.get_attributes(ResourceContext(task.service, task.stack, task.row, usual))
 
 
 OUTSIDE, EXTERNAL = "OS::external", External()

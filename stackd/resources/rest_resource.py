@@ -153,7 +153,7 @@ class ApiKind(ResourceType):
             "show": predicted_show,
         }
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the service's fields as attributes, with all of them under `show`."""
         current = await self.seen(task)
         renamed = {name: current.get(other) for name, other in self.told_as.items()}

@@ -129,7 +129,7 @@ class RouterInterface(NetworkKind):
         del task
         return True
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
         del task
         return {}
@@ -248,7 +248,7 @@ class RouterGateway(NetworkKind):
         del task
         return True
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
         del task
         return {}

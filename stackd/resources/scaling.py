@@ -97,9 +97,9 @@ class AutoScalingGroup(ResourceGroup):
             task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
         await super().plan(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including `current_size`."""
-        attributes = await super().tell(task)
+        attributes = await super().get_attributes(task)
         return {**attributes, "current_size": len(attributes["refs"])}
 
 
@@ -120,7 +120,7 @@ class ScalingPolicy(Handle):
         "signal_url": "the same",
     }
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the signal URL as both `alarm_url` and `signal_url`."""
         return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
 

@@ -621,7 +621,7 @@ class Server(ApiKind):
         more = ("addresses", "first_address") if "networks" in changed else ()
         return super().preview_attributes(attributes, after, {*changed, *more})
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes, with addresses in the formats that templates use."""
         server = await self.seen(task)
         interfaces_by_mac = {
@@ -787,7 +787,7 @@ class KeyPair(ApiKind):
             raise NotFound("NotFound", "the key pair belongs to another user")
         await super().remove(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the public key and, if it was saved, the private key."""
         key_pair = await self.seen(task)
         return {

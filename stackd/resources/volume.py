@@ -274,7 +274,7 @@ class VolumeAttachment(ApiKind):
         await self.check(task)
         return {}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
         del task
         return {}

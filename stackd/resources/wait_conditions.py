@@ -74,7 +74,7 @@ class Handle(ResourceType):
         """Return the signal URL."""
         return url(task)
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the signal URL and a curl command that calls it."""
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
         url = self.url(task)
@@ -141,7 +141,7 @@ class SwiftHandle(Handle):
 
     properties: ClassVar = {}
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the signal URL and a curl command that calls it."""
         where = self.url(task)
         return {"endpoint": where, "token": "", "curl_cli": f"curl -i -X PUT '{where}'"}
@@ -191,7 +191,7 @@ class Condition(ResourceType):
             raise Refused("WaitConditionTimeout", text)
         return False
 
-    async def tell(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the data of all signals as JSON, keyed by signal ID."""
         data_by_id = {name: signal["data"] for name, signal in (await self._signals(task)).items()}
         text = msgspec.json.encode(data_by_id).decode()

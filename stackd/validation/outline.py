@@ -67,7 +67,9 @@ def within(
     row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
     row |= {"physical_id": None, "data": {}}
     try:
-        definition = kind.wanted(ResourceContext(service, stack, row, to_preview_value(properties)))
+        definition = kind.nested_definition(
+            ResourceContext(service, stack, row, to_preview_value(properties))
+        )
         files = stacks.load_definition(stack["wanted"]).files
         environment = definition.environment
         # Undeclared parameters are rejected at creation.
