@@ -126,31 +126,31 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "volume-left-over",
         {"data": {"id": "Z", "service": "block-storage", "size": 4096}},
-        "the ring keeps volume Z (4096 bytes) for block storage",
+        "the ring stores volume Z (4096 bytes) for block storage, but no volume or snapshot references it",
     ),
     (
         "image-left-over",
         {"data": {"id": "image-2", "service": "images", "size": 4096}},
-        "the ring keeps volume image-2 (4096 bytes) for images",
+        "the ring stores volume image-2 (4096 bytes) for the image service, but no image references it",
     ),
     (
         "position-left-over",
         {"pin": {"volume_id": "V", "id": "copy-Y"}},
-        "position copy-Y of volume V for Y",
+        "the ring retains pin copy-Y of volume V for Y, which no longer needs it",
     ),
     (
         "volume-status",
         {("block_volume", 1): {"status": "in-use"}},
-        "volume data (W) is in-use, but by its attachments it is available",
+        "volume data (W) is in-use, but its attachments imply status available",
     ),
-    ("volume-stuck", {("block_volume", 1): {"status": "extending"}}, "data (W) is extending, and"),
+    ("volume-stuck", {("block_volume", 1): {"status": "extending"}}, "volume data (W) is extending, but no job is processing it"),
     ("snapshot-stuck", {("block_snapshot", 0): {"status": "deleting"}}, "(X) of volume W is del"),
     ("backup-stuck", {("block_backup", 0): {"status": "restoring"}}, "(B) of volume W is restor"),
     ("image-stuck", {("image_image", 1): {"status": "saving"}}, "image mine (Q) is saving"),
     (
         "image-queued",
         {("image_image", 1): {"properties": {"image_type": "snapshot"}}},
-        "image mine (Q) is queued, and nobody is about to fill it",
+        "image mine (Q) is queued, but no upload is pending",
     ),
     ("image-queued", {("image_image", 1): {"created_us": 5}}, "image mine (Q) is queued"),
     (
@@ -174,7 +174,7 @@ CASES: list[tuple[str, Edits, str]] = [
         "attachment-of-no-server",
         {"block_attachment": {"id": "A2", "volume_id": "W", "instance_id": "NEVER"} | RESERVED}
         | {("block_volume", 1): {"status": "reserved"}},
-        "volume data (W) is attached to NEVER, which is no server",
+        "volume data (W) is attached to NEVER, which is not a known server",
     ),
     (
         "attachment-unknown-to-server",
@@ -187,7 +187,7 @@ CASES: list[tuple[str, Edits, str]] = [
             }
         }
         | {("block_volume", 1): {"status": "reserved"}},
-        "volume data (W) is reserved for server web (S), which does not have it",
+        "volume data (W) is reserved for server web (S), but the server does not list the volume",
     ),
     (
         "attachment-without-export",
@@ -197,7 +197,7 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "export-left-over",
         {"export": {"id": "A9", "volume_id": "W", "node": "n1", "read_only": False, "clients": 0}},
-        "the block daemon of node n1 serves volume W for attachment A9, which is over",
+        "the block daemon of node n1 serves volume W for attachment A9, which has ended",
     ),
     (
         "interface-without-port",
@@ -220,7 +220,7 @@ CASES: list[tuple[str, Edits, str]] = [
         {("network_address", 0): {"address": "10.0.0.6"}},
         "differ from the port",
     ),
-    ("interface-addresses", {("compute_nic", 0): {"addresses": []}}, "other addresses at port P"),
+    ("interface-addresses", {("compute_nic", 0): {"addresses": []}}, "the addresses of server web (S) at port P differ from the port's addresses"),
     (
         "port-of-deleted-server",
         {("network_port", 3): {"device_id": "GONE", "device_owner": "compute:nova"}},
@@ -229,12 +229,12 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "port-of-no-server",
         {("network_port", 3): {"device_id": "NEVER", "device_owner": "compute:nova"}},
-        "port spare (FREE) belongs to NEVER, which is no server",
+        "port spare (FREE) belongs to NEVER, which is not a known server",
     ),
     (
         "port-unknown-to-server",
         {("network_port", 3): {"device_id": "S", "device_owner": "compute:nova"}},
-        "port spare (FREE) belongs to server web (S), which has no interface there",
+        "port spare (FREE) belongs to server web (S), which has no interface on that port",
     ),
     (
         "port-unknown",
@@ -247,7 +247,7 @@ CASES: list[tuple[str, Edits, str]] = [
                 },
             }
         },
-        "host h1 has a port or router LOST, but there is none",
+        "host h1 has a port or router LOST that is not in the database",
     ),
     ("port-without-device", {("network_router", 0): None}, "port R1 serves as network:router_int"),
     (
@@ -256,7 +256,7 @@ CASES: list[tuple[str, Edits, str]] = [
             ("network_floatingip", 0): None,
             ("compute_nic", 0): {"addresses": [{"addr": "10.0.0.5"}]},
         },
-        "port F serves as network:floatingip for FIP, which is not there",
+        "port F serves as network:floatingip for FIP, which does not exist",
     ),
     (
         "floating-address-without-port",
@@ -267,7 +267,7 @@ CASES: list[tuple[str, Edits, str]] = [
                 "port_id": "LOST",
             }
         },
-        "floating address 203.0.113.8 (F2) leads to port LOST, but there is no such port",
+        "floating IP 203.0.113.8 (F2) is associated with port LOST, but there is no such port",
     ),
     (
         "server-on-no-host",
@@ -279,29 +279,29 @@ CASES: list[tuple[str, Edits, str]] = [
         "machine-missing",
         {("machine", 0): None, ("plugged", 0): None, ("plugged", 1): None}
         | {("compute_server", 0): {"seen_fault": "no memory"}},
-        "web (S) is active on host h1, but the host does not have its machine: no memory",
+        "server web (S) is active on host h1, but the host does not have its guest: no memory",
     ),
     (
         "machine-unknown",
         {"machine": {"server_id": "NEVER", "host": "h1", "power": "running"}},
-        "host h1 has a machine NEVER, but there is no such server",
+        "host h1 has a guest NEVER, but there is no such server",
     ),
     (
         "machine-elsewhere",
         {"machine": {"server_id": "S", "host": "h2", "power": "running"}},
-        "host h2 has a machine of server web (S), which is on h1",
+        "host h2 has a guest for server web (S), which is on h1",
     ),
     (
         "machine-not-removed",
         {"compute_told": {"host": "h1", "server_id": "GONE"}},
-        "host h1 was told to remove the machine of server old (GONE), and has not done it",
+        "host h1 has not completed the requested removal of the guest of server old (GONE)",
     ),
-    ("machine-lacks-disk", {("plugged", 0): None}, "has volume V as /dev/vda, but its machine on"),
-    ("machine-lacks-interface", {("plugged", 1): None}, "has an interface at port P, but its mach"),
+    ("machine-lacks-disk", {("plugged", 0): None}, "server web (S) has volume V as /dev/vda, but its guest on host h1 does not"),
+    ("machine-lacks-interface", {("plugged", 1): None}, "server web (S) has an interface at port P, but its guest on host h1 does not"),
     (
         "machine-has-foreign-device",
         {"plugged": {"server_id": "S", "host": "h1", "device_id": "A7"}},
-        "the machine of server web (S) on host h1 has a device A7, which the server does not",
+        "the guest of server web (S) on host h1 has a device A7 that the server does not list",
     ),
     (
         "server-without-room",
@@ -311,13 +311,13 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "room-of-no-server",
         {"compute_allocation": {"consumer_id": "GONE", "provider_id": "H", "used": 1}},
-        "room is kept on host h1 for GONE",
+        "host h1 still has an allocation for GONE, a deleted server or finished migration",
     ),
     (
         "room-of-no-server",
         {"compute_allocation": {"consumer_id": "MOVE", "provider_id": "H", "used": 1}}
         | {"compute_migration": {"id": "MOVE", "server_id": "S"}},
-        "room is kept on host h1 for MOVE",
+        "host h1 still has an allocation for MOVE, a deleted server or finished migration",
     ),
     (
         "room-counted-wrongly",
@@ -332,7 +332,7 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "job-of-nothing",
         {"block_work": job("volume.extend", "LOST", lease_us=NOW_US - HOUR_US)},
-        "volume.extend of LOST is still to be done, but LOST is not there",
+        "volume.extend of LOST is still pending, but LOST does not exist",
     ),
 ]
 

@@ -41,7 +41,7 @@ def test_rename_accounts_for_every_host_column(site: ComputeHarness) -> None:
         async with site.database.read() as db:
             return await db.run_sync(with_hosts)
 
-    assert HELD <= site.run(tables_with_host_column()) <= {*rename_host.NAMED, *PAST, *HELD}
+    assert HELD <= site.run(tables_with_host_column()) <= {*rename_host.HOST_COLUMNS, *PAST, *HELD}
 
 
 def test_host_without_servers_can_be_renamed(site: ComputeHarness) -> None:

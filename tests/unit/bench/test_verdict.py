@@ -78,7 +78,7 @@ def test_tables_show_ratios_first_and_include_errors(capsys):
     text = capsys.readouterr().out
     assert text.startswith("Beside OpenStack Swift")
     assert "30.0 x" in text
-    assert "ERRORS 2 of ringstack s3: PUT 4 KiB: GET of wrong bytes" in text
+    assert "ERRORS 2 of ringstack s3: PUT 4 KiB: GET returned wrong bytes" in text
     assert "memory of ringstack s3: 256 MiB" in text
 
 

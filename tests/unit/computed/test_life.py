@@ -80,7 +80,7 @@ def test_no_valid_host_fault_explains_each_hosts_shortfall(small: ComputeHarness
     row = small.boot(flavorRef="9")
     assert row["status"] == "ERROR"
     assert (
-        "host1: 65536 MB of RAM are more than one server may have there" in row["fault"]["message"]
+        "host1: 65536 MB of RAM exceed the host's per-server maximum" in row["fault"]["message"]
     )
     assert small.networks.ports == {}
     explanation = small.call("GET", f"/why/{row['id']}", who="service", prefix="/compute").body
