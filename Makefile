@@ -1,6 +1,7 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
-# The distribution's Python where it is new enough: others on the path are often built without optimisation, and a fifth slower.
+# Prefer the distribution's Python if it is new enough. Other builds on the PATH are often
+# unoptimized and about 20% slower.
 ifndef PYTHON
 PYTHON := $(shell /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3)
 endif
@@ -14,41 +15,41 @@ OBJECT_PORT :=
 API_PORT :=
 DATA_OPTION = $(if $(DATA),--data "$(DATA)")
 PORT_OPTIONS = $(if $(OBJECT_PORT),--object-port "$(OBJECT_PORT)") $(if $(API_PORT),--api-port "$(API_PORT)")
-# Daemons and commands start hundreds of times: without kept bytecode each start compiles all of the source again.
+# Cache bytecode: daemons and commands start hundreds of times, and would recompile every time.
 unexport PYTHONDONTWRITEBYTECODE
-# After `sudo make`, whoever owns the clone can go on installing without.
+# After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
 .PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench pictures docs clean
 
-help: ## Show this list
+help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-setup: $(RUN_STAMP) guests ## Install what is missing: Debian packages and .venv with pinned packages
+setup: $(RUN_STAMP) guests ## Install Debian packages and create .venv
 
 $(RUN_STAMP): requirements.txt pyproject.toml setup.sh
 	@./setup.sh "$(PYTHON)" "$(VENV)" requirements.txt
 	@touch $(RUN_STAMP)
 	@$(HAND_OVER)
 
-dev: $(DEV_STAMP) guests ## The same, with what tests and checks need
+dev: $(DEV_STAMP) guests ## Run setup and install the test and lint tools
 
 $(DEV_STAMP): requirements-dev.txt pyproject.toml setup.sh
 	@./setup.sh "$(PYTHON)" "$(VENV)" requirements-dev.txt
 	@touch $(RUN_STAMP) $(DEV_STAMP)
 	@$(HAND_OVER)
 
-# Looked at each time: it may have failed for want of a network, or of root.
+# Runs every time, because an earlier attempt may have failed without network access or root.
 guests: $(RUN_STAMP)
 	@$(BIN)/python -m cli.cloud.compute_prerequisites
 
-install: setup ## As root: the command for all users, and a service that starts the cloud with the machine
+install: setup ## Install the command for all users and a systemd service (requires root)
 	@$(BIN)/python -m cli.cloud.systemd $(DATA_OPTION)
 
 up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_PORT=N
 	@$(BIN)/ringstack demo --stay $(DATA_OPTION) $(PORT_OPTIONS)
 
-test: dev ## The test suite: format, lint, types, imports, tests
+test: dev ## Run the format, lint, type and import checks, then the tests
 	@$(MAKE) --no-print-directory lint types imports
 	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q
 
@@ -64,31 +65,31 @@ types: $(DEV_STAMP) ## Check types (mypy strict)
 imports: $(DEV_STAMP) ## Check the direction of imports
 	@$(BIN)/lint-imports
 
-tidy: $(DEV_STAMP) ## The ten longest files and functions
+tidy: $(DEV_STAMP) ## List the ten longest files and functions
 	@$(BIN)/python -m tests.tidy.sizes
 
-long: dev ## The tests that take minutes each: Tempest, three nodes under faults, long pages of docs
+long: dev ## Run the slow tests: Tempest, three-node fault injection, long documentation pages
 	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q -m long
 
-quick: $(DEV_STAMP) ## Everything that needs no processes, under two minutes
+quick: $(DEV_STAMP) ## Run the tests that start no daemons (under two minutes)
 	@$(BIN)/python -m pytest -n 2 -q tests/tidy tests/unit tests/property tests/contract
 
-sim: $(RUN_STAMP) ## Deterministic simulation: make sim N=500, or SEED=7
+sim: $(RUN_STAMP) ## Run the deterministic simulation: make sim N=500, or SEED=7
 	@$(BIN)/ringstack sim $(if $(SEED),--seed $(SEED),--seeds $(or $(N),200))
 
-databases: $(DEV_STAMP) ## Every service on SQLite and on PostgreSQL
+databases: $(DEV_STAMP) ## Run the unit tests on SQLite and on PostgreSQL
 	@RINGSTACK_ALL_DATABASES=1 $(BIN)/python -m pytest -n 2 -q tests/unit
 
-api: dev ## Real clients against a real cloud
+api: dev ## Run the API tests: real clients against a running cloud
 	@$(BIN)/python -m pytest -q tests/api
 
-system: dev ## Real processes under faults
+system: dev ## Run the system tests: real processes with fault injection
 	@$(BIN)/python -m pytest -q tests/system
 
-bench: $(RUN_STAMP) ## Load benchmark
+bench: $(RUN_STAMP) ## Run the object storage benchmark
 	@$(BIN)/ringstack bench object
 
-pictures: dev ## The pictures of docs/guides/console.md, made anew
+pictures: dev ## Regenerate the screenshots in docs/guides/console.md
 	@$(BIN)/python -m tests.dashboard.pictures
 
 docs: ## Build the documentation site in build/docs; a broken link fails the build

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what Ringstack needs and nothing else; running it again changes nothing.
+# Create the virtual environment and install Ringstack's pinned dependencies. Idempotent.
 #   setup.sh PYTHON VENV REQUIREMENTS
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -27,7 +27,7 @@ fi
 [ -x "$venv/bin/python" ] || "$python" -m venv "$venv"
 echo "installing pinned Python packages ($requirements)"
 pip=("$venv/bin/pip" --disable-pip-version-check -q)
-# Everything is pinned, so that nothing has to be resolved, and halves of the list can be unpacked beside each other.
+# All versions are pinned, so pip skips dependency resolution and installs two halves in parallel.
 half="$(mktemp)"
 trap 'wait; rm -f "$half"' EXIT
 awk 'NR % 2' "$requirements" >"$half"
@@ -36,5 +36,5 @@ first=$!
 "${pip[@]}" install --no-deps --no-compile -r <(awk 'NR % 2 == 0' "$requirements")
 wait "$first"
 "${pip[@]}" check
-"$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true # some packages carry files for other versions
+"$venv/bin/python" -m compileall -qq -j 0 "$venv/lib" || true # some packages target other Pythons
 "${pip[@]}" install --no-deps --no-build-isolation -e .

@@ -35,7 +35,11 @@ HERE = Path(__file__).parent
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the benchmark and print a table, or JSON with `--json`."""
-    parser = argparse.ArgumentParser(prog="ringstack bench ring", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="ringstack bench ring",
+        description=__doc__,
+        epilog="Example: ringstack bench ring --part-power 16",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--part-power", type=int, default=18)
     parser.add_argument("--seed", type=int, default=1)

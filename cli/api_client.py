@@ -83,7 +83,7 @@ class OpenStack:
             if "user" in assignment and assignment["role"]["name"] == "admin"
         ]
         if not people:
-            text = f"nobody has the role admin on the project {self.project_id} any more"
+            text = f"no user has the admin role on project {self.project_id} any more"
             raise NotFound("NoAdministrator", text)
         first = self._secrets.user.rpartition(":")[2]
         chosen = min(
@@ -142,7 +142,7 @@ class OpenStack:
         services = (await self.call("GET", path))["services"]
         if any(service["forced_down"] for service in services):
             again = f"openstack compute service set --up {name} nova-compute"
-            raise Conflict("DeclaredDown", f"this host was declared down; to undo that: {again}")
+            raise Conflict("DeclaredDown", f"this host was forced down; to undo that, run: {again}")
         return True if any(service["state"] == "up" for service in services) else None
 
 
@@ -157,7 +157,7 @@ def answered(reply: Reply) -> Body:
     # The telemetry API uses `description`.
     detail = source.get("message") or source.get("description")
     detail = detail.get("reason") if isinstance(detail, dict) else detail
-    message = str(detail or f"the service answers {reply.status}")
+    message = str(detail or f"the service returned HTTP {reply.status}")
     if reply.status == 404:
         raise NotFound("NotFound", message)
     if reply.status >= 500:
@@ -177,5 +177,5 @@ async def until(poll: Callable[[], Awaitable[T | None]], what: str, timeout_s: f
         if result is not None:
             return result
         if time.monotonic() - began > timeout_s:
-            raise Unavailable("TooSlow", f"{what} takes longer than {timeout_s:.0f} s")
+            raise Unavailable("TooSlow", f"{what} timed out after {timeout_s:.0f} s")
         await asyncio.sleep(LOOK_S)

@@ -49,7 +49,7 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
     try:
         await cloud.log_in()
     except Unavailable as error:
-        return Credentials(secrets, "", f"nobody could say whether these count: {error.message}")
+        return Credentials(secrets, "", f"could not verify these credentials: {error.message}")
     access, secret = await _access_key(cloud, secrets.access_key)
     admin = cloud.administrator
     secrets = msgspec.structs.replace(
@@ -100,8 +100,10 @@ def _trouble(installation: Installation, name: str, state: str) -> str:
     # Imported here because it is slow to load and rarely needed.
     from cli.cloud.up import command_line_for
 
-    new = f"`{command_line_for(installation)('password')}` makes a new one"
+    new = f"run `{command_line_for(installation)('password')}` to reset it"
     if state in REASONS:
         return f"{REASONS[state].format(name)}: {new}"
-    store_hint = f"`{command_line_for(installation)('password --ask')}` has this machine know it"
+    store_hint = (
+        f"run `{command_line_for(installation)('password --prompt')}` to store it on this machine"
+    )
     return f"the password of {name} has been changed: {store_hint}, {new}"

@@ -70,7 +70,10 @@ def as_it_runs(data: Path) -> Path:
     if str((installation.run / "lock").resolve()) in open_files:
         raise Conflict(
             "MovedRunning",
-            f"the cloud in {data} still runs, as {running_path}: move it back there, `ringstack down`, and move it then",
+            (
+                f"the cloud in {data} is still running as {running_path}: move it back there, "
+                "run `ringstack down`, then move it again"
+            ),
         )
     return data
 

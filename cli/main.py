@@ -13,42 +13,49 @@ from typing import Any
 
 import click
 
+from cli.examples import add_examples, example_epilog
 from core.errors import Refused, RingstackError, describe
 
 COMMANDS = {
-    "up": ("cli.cloud.up", "Start a cloud on this machine (made at the first start)."),
+    "up": ("cli.cloud.up", "Start a cloud on this machine, creating it on first use."),
     "down": ("cli.cloud.down", "Stop the cloud."),
-    "status": ("cli.cloud.status", "Every process, with its ports and memory."),
-    "env": ("cli.cloud.env", "Credentials of this cloud for the usual tools."),
-    "console": ("cli.cloud.console", "A link that opens the console in a browser, once."),
-    "password": ("cli.cloud.password", "A new password for the administrator."),
-    "keys": ("cli.services.token_keys", "Keys that seal tokens, and their rotation."),
-    "key": ("cli.services.encryption_keys", "Master keys of encrypted objects."),
-    "logs": ("cli.cloud.logs", "Recent log lines of the daemons."),
+    "status": ("cli.cloud.status", "Show processes, ports and memory usage."),
+    "env": ("cli.cloud.env", "Print credentials for the openstack, aws and swift clients."),
+    "console": ("cli.cloud.console", "Print a single-use login link for the web console."),
+    "password": ("cli.cloud.password", "Reset the administrator password."),
+    "keys": ("cli.services.token_keys", "List and rotate token encryption keys."),
+    "key": ("cli.services.encryption_keys", "Manage master keys for object encryption."),
+    "logs": ("cli.cloud.logs", "Show recent log lines of the daemons."),
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
-    "demo": ("cli.demo.objects", "Store a directory, kill a storage node, read everything back."),
-    "node": ("cli.cluster.node", "Machines of this cloud: let them join, list and remove them."),
-    "ring": ("cli.cluster.ring", "Devices, placement and rebalancing."),
-    "nat": ("cli.cloud.nat", "Let guests out to the world by this machine's address."),
-    "image": ("cli.services.image", "Images: from files, URLs and the indexes of distributions."),
+    "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
+    "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
+    "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
+    "nat": ("cli.cloud.nat", "Enable or disable outbound NAT for guests."),
+    "image": ("cli.services.image", "Import images from files, URLs and Simple Streams indexes."),
     "volume": (
         "cli.services.volume",
-        "Volumes on this machine: a block device, or an NBD address.",
+        "Attach volumes to this machine, or export them over NBD.",
     ),
-    "fsck": ("cli.fsck.command", "Prove that every object is there in full, or say what is not."),
-    "sweep": ("cli.cluster.sweep", "Reclaim tombstones, drop blobs that nothing names."),
-    "scrub": ("cli.cluster.scrub", "Read and verify everything now; repair what is bad."),
-    "meter": ("cli.services.meter", "What the cloud measures of itself."),
-    "usage": ("cli.services.usage", "Who had what in a month, and what it cost."),
-    "why": ("cli.cluster.why", "Why an object or a server is where it is."),
+    "fsck": ("cli.fsck.command", "Check that every object is complete (read-only)."),
+    "sweep": ("cli.cluster.sweep", "Run garbage collection on tombstones and unreferenced blobs."),
+    "scrub": ("cli.cluster.scrub", "Verify all stored data and repair corrupt records."),
+    "meter": ("cli.services.meter", "Show the metering configuration and verify samples."),
+    "usage": ("cli.services.usage", "Report monthly resource usage and cost by project."),
+    "why": ("cli.cluster.why", "Explain object placement, scheduling and authorization."),
     "check": (
         "cli.testing.check",
-        "Does the cloud agree with itself? And fault tests on clusters of their own.",
+        "Run consistency checks and fault-injection tests.",
     ),
-    "sim": ("cli.testing.sim", "Deterministic simulation of the storage cluster."),
-    "bench": ("cli.testing.bench", "Load benchmarks."),
+    "sim": ("cli.testing.sim", "Run deterministic simulations of storage or the control plane."),
+    "bench": ("cli.testing.bench", "Run load benchmarks."),
 }
 
+SECTIONS = {
+    "Cloud": ("up", "down", "status", "env", "console", "password", "logs", "doctor", "demo"),
+    "Cluster and storage": ("node", "ring", "fsck", "scrub", "sweep", "why"),
+    "Services": ("image", "volume", "nat", "key", "keys", "meter", "usage"),
+    "Developer tools": ("check", "sim", "bench"),
+}
 
 SYSTEM_TOOLS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
@@ -66,7 +73,7 @@ class RootRequired(Refused):
     """Error raised when root owns the files and daemons of the cloud in `data`."""
 
     def __init__(self, reason: str, data: Path) -> None:
-        super().__init__("OfRoot", f"{reason} {data}: call this with `sudo`")
+        super().__init__("OfRoot", f"{reason} {data}: run this command with `sudo`")
         self.data = data
 
 
@@ -75,7 +82,7 @@ def again_as_root(arguments: list[str], data: Path) -> None:
     from cli.locate_data_dir import VARIABLE
 
     if sudo := shutil.which("sudo"):
-        click.echo("the cloud is root's: going on with sudo", err=True)
+        click.echo("the cloud is owned by root: re-running with sudo", err=True)
         # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
         os.execv(sudo, ["sudo", "env", f"{VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
 
@@ -99,13 +106,16 @@ class LazyGroup(click.Group):
             return None
         module = importlib.import_module(COMMANDS[cmd_name][0])
         command: click.Command = getattr(module, cmd_name)
+        add_examples(command, cmd_name)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands without importing them."""
+        """List the commands by section without importing them."""
         del ctx
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for title, names in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][1]) for name in names])
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run a subcommand, and report expected errors as one line with exit code 1."""
@@ -119,11 +129,16 @@ class LazyGroup(click.Group):
             if not os.geteuid():
                 raise
             path_prefix = f"{error.filename}: " if error.filename else ""
-            text = f"{path_prefix}{error.strerror}; what root runs or has made needs `sudo ringstack {ctx.invoked_subcommand} …`"
+            text = (
+                f"{path_prefix}{error.strerror}; if root runs or created the cloud, use `sudo "
+                f"ringstack {ctx.invoked_subcommand} …`"
+            )
             raise click.ClickException(text) from error
         except OSError as error:  # For example, a full or read-only disk, or a missing path.
             if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
-                raise click.ClickException(f"{error.strerror}: make some room first") from error
+                raise click.ClickException(
+                    f"{error.strerror}: free some disk space first"
+                ) from error
             if isinstance(error, TimeoutError):
                 text = f"`ringstack {ctx.invoked_subcommand}` failed: {describe(error)}"
                 raise click.ClickException(text) from error
@@ -132,10 +147,14 @@ class LazyGroup(click.Group):
             raise click.ClickException(f"{error.filename}: {error.strerror}") from error
 
 
-@click.group(cls=LazyGroup)
+@click.group(cls=LazyGroup, epilog=example_epilog("up --detach"))
 @click.version_option(package_name="ringstack")
 def main() -> None:
-    """Ringstack: a small private cloud with S3, Swift and OpenStack-compatible APIs."""
+    """Ringstack: a small private cloud with S3, Swift and OpenStack-compatible APIs.
+
+    To manage buckets, servers and users, use `aws` or `openstack` with the credentials from
+    `ringstack env`.
+    """
     # Otherwise numpy starts one thread per CPU, each spinning for 0.1 s, in this process and every
     # daemon.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")

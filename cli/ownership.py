@@ -80,8 +80,13 @@ def check_ours(installation: Installation) -> None:
         ):
             raise Refused(
                 "OfAnother",
-                f"{foreign_path} is another user's: if you trust them, call this with `sudo`",
+                (
+                    f"{foreign_path} belongs to another user: if you trust that user, run "
+                    "this command with `sudo`"
+                ),
             )
         runs = installation.supervisor_pid() is not None
-        text = "runs the cloud in" if runs else "ran, when it was cut off, the cloud in"
+        text = (
+            "runs the cloud in" if runs else "was running, before an unclean shutdown, the cloud in"
+        )
         raise RootRequired(f"root {text}", installation.data)

@@ -95,11 +95,14 @@ def missing(data: Path | None = None) -> str:
     If `data` is given, the length of that data directory's path is also checked.
     """
     if os.geteuid() != 0:
-        return f"networks and guests need root: `ringstack down`, then `{as_root()} up`"
+        return f"networks and servers require root: run `ringstack down`, then `{as_root()} up`"
     if data is not None and len(os.fsencode(data)) > DATA_BYTES_MAX:
-        return f"the path of --data is longer than {DATA_BYTES_MAX} bytes, and sockets of guests are below it"
+        return (
+            f"the --data path is longer than {DATA_BYTES_MAX} bytes, which is too long for "
+            "guest sockets"
+        )
     if not complete():
-        return "`make setup` installs what they need"
+        return "run `make setup` to install the required packages"
     return ""
 
 
@@ -157,17 +160,21 @@ def main() -> None:
         )
         return
     if shutil.which("apt-get") is None:
-        sys.stdout.write("no guests on this machine: their packages are known for Debian only\n")
+        sys.stdout.write(
+            "servers are unavailable on this machine: package installation supports only Debian\n"
+        )
         return
     if not complete() or tool_packages():
-        sys.stdout.write("installing what guests and volumes need (QEMU, libvirt, dnsmasq, NBD)\n")
+        sys.stdout.write(
+            "installing packages for servers and volumes (QEMU, libvirt, dnsmasq, NBD)\n"
+        )
         sys.stdout.flush()
         try:
             install()
         except subprocess.CalledProcessError as error:
-            sys.stdout.write(f"not all of it is there: `{' '.join(error.cmd)}` failed\n")
+            sys.stdout.write(f"installation is incomplete: `{' '.join(error.cmd)}` failed\n")
             sys.stdout.writelines(f"  {line}\n" for line in (error.stderr or "").splitlines()[-3:])
-            sys.stdout.write("all the rest runs; `make setup` tries again\n")
+            sys.stdout.write("the other services are not affected; run `make setup` to retry\n")
 
 
 if __name__ == "__main__":

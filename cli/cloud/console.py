@@ -15,7 +15,7 @@ from core.installation import Installation
 @click.command()
 @credentials_option
 def console(data: Path) -> None:
-    """Print a link that opens the console as its administrator, once, within ten minutes."""
+    """Print a single-use administrator login link for the web console, valid for ten minutes."""
     click.echo(link_to_console(Installation(data)))
 
 

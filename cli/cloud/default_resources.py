@@ -158,7 +158,7 @@ async def security(cloud: OpenStack) -> list[str]:
             }
             await cloud.call("POST", f"{base}/security-group-rules", {"security_group_rule": rule})
             created.append(protocol)
-    return ["ping and SSH let in"] if created else []
+    return ["security group rules for ping and SSH"] if created else []
 
 
 async def image(installation: Installation, cloud: OpenStack) -> list[str]:
@@ -215,7 +215,7 @@ def wait_for_host(installation: Installation) -> None:
             agents = [row for row in processes(installation) if row["name"] == COMPUTE]
             return is_listed if all(agent["ready"] for agent in agents) else None
 
-        await until(is_up, "the start of this host", HOST_S)
+        await until(is_up, "compute host startup", HOST_S)
 
     asyncio.run(wait())
 
@@ -225,5 +225,5 @@ def seed_quietly(installation: Installation) -> str:
     try:
         created = asyncio.run(seed(installation))
     except RingstackError as error:
-        return f"not made: {error.message}"
-    return "; ".join(created) if created else "all there"
+        return f"not created: {error.message}"
+    return "; ".join(created) if created else "already present"

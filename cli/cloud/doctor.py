@@ -49,7 +49,7 @@ def machine(data: Path) -> Iterator[Finding]:
         try:
             importlib.import_module(name)
         except ImportError as error:
-            yield Finding("library", False, f"{name} cannot be loaded ({error}): `make setup`")
+            yield Finding("library", False, f"cannot load {name} ({error}): run `make setup`")
     # The daemons raise their soft limit to this hard limit.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     advice = "" if most >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"
@@ -62,7 +62,7 @@ def machine(data: Path) -> Iterator[Finding]:
 def cloud(installation: Installation) -> Iterator[Finding]:
     """Check that the cloud is running and healthy."""
     if not installation.exists:
-        yield Finding("cloud", True, "none here yet; `ringstack up` makes one")
+        yield Finding("cloud", True, "not created yet; run `ringstack up`")
         return
     rows = processes(installation)
     if not rows:
@@ -100,6 +100,6 @@ def check_egress(installation: Installation) -> Iterator[Finding]:
     try:
         text = asyncio.run(egress_problem(installation, command_line_for(installation)("nat on")))
     except RingstackError as error:
-        yield Finding("way out", False, error.message)
+        yield Finding("egress", False, error.message)
         return
-    yield Finding("way out", True, text or "guests have one", note=bool(text))
+    yield Finding("egress", True, text or "guests have outbound access", note=bool(text))

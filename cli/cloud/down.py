@@ -25,7 +25,7 @@ TELL_S = 3.0
 @click.command()
 @data_option
 def down(data: Path) -> None:
-    """Stop the cloud. Its servers are asked to shut down, and start again with it."""
+    """Stop the cloud. Servers are shut down gracefully and restart with the cloud."""
     installation = Installation(data)
     pid = installation.supervisor_pid()
     if pid is not None:
@@ -56,11 +56,14 @@ def clean_up_leftovers(installation: Installation) -> None:
     from cli.cloud.up import wait_for_leftovers
     from cli.supervisor.main import clean_up_after
 
-    click.echo("servers and networks are still there; servers have a minute to shut down")
+    click.echo("stopping the remaining servers and networks; servers have one minute to shut down")
     wait_for_leftovers(installation)
     asyncio.run(clean_up_after(installation))
     if is_left(installation):
-        text = "some of them could not be ended; see `ringstack logs compute` and `ringstack logs network`"
+        text = (
+            "some servers or networks could not be stopped; see `ringstack logs compute` and "
+            "`ringstack logs network`"
+        )
         raise Unavailable("StillRunning", text)
 
 

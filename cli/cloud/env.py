@@ -123,7 +123,7 @@ def scope_of_project(name: str) -> str:
     show_default=True,
 )
 def env(data: Path, *, form: str) -> None:
-    """Credentials of this cloud for the usual tools."""
+    """Print credentials for the openstack, aws and swift clients."""
     installation = Installation(data)
     secrets, _, trouble = credentials_of(installation)
     values = variables(installation, secrets)

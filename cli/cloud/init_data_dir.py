@@ -48,7 +48,9 @@ def device_paths(installation: Installation, device_args: tuple[str, ...]) -> li
     if len(device_args) == 1 and device_args[0].isdigit():
         count = int(device_args[0])
         if not 1 <= count <= 64:
-            raise Refused("DeviceCount", "--devices takes 1 to 64 devices, or their directories")
+            raise Refused(
+                "DeviceCount", "--devices requires a count from 1 to 64, or a list of directories"
+            )
         return [installation.devices / f"d{number}" for number in range(count)]
     paths = [Path(path).expanduser().absolute() for path in device_args]
     if len(set(paths)) != len(paths):
@@ -68,7 +70,10 @@ def check_free(installation: Installation, paths: list[Path]) -> None:
     """
     for path in paths:
         if not (path / IDENTITY).exists() and not installation.takes_device(path):
-            text = "is not empty, or is the cloud's own: a device has a directory to itself"
+            text = (
+                "is not empty, or is the cloud's data directory: each device needs a "
+                "dedicated directory"
+            )
             raise Refused("NoDevice", f"{path} {text}")
 
 
@@ -105,8 +110,11 @@ def check_never_ran(installation: Installation) -> None:
     if not installation.exists and (installation.known.exists() or installation.keys.exists()):
         raise Conflict(
             "NoSettings",
-            f"a cloud has run in {installation.data}, and its {CONFIG} is missing: put that back from a copy, and remove "
-            "nothing. For a new cloud choose another --data",
+            (
+                f"a cloud has run in {installation.data}, but its {CONFIG} is missing: "
+                "restore the file from a backup and delete nothing. To create a new cloud, "
+                "choose another --data"
+            ),
         )
 
 
@@ -165,7 +173,10 @@ def install(
     store = RingStore(installation.ring)
     with store.locked():
         if store.has_draft() or store.numbers():
-            text = "is left of a cloud that has never started: remove it, and `identity` beside it"
+            text = (
+                "is left over from a cloud that never started: remove it and the `identity` "
+                "directory next to it"
+            )
             raise Conflict("HalfMade", f"{installation.ring} {text}")
         settings = Settings(PART_POWER, secrets.randbits(64), min(3, len(paths)))
         ring_devices = new_devices(

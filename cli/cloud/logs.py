@@ -16,10 +16,12 @@ POLL_S = 0.3
 @click.command()
 @data_option
 @click.argument("daemon", required=False)
-@click.option("-n", "--lines", default=20, show_default=True, help="Lines of each log.")
-@click.option("-f", "--follow", is_flag=True, help="Go on as lines come.")
+@click.option(
+    "-n", "--lines", default=20, show_default=True, help="Number of lines to show from each log."
+)
+@click.option("-f", "--follow", is_flag=True, help="Print new lines as they are written.")
 def logs(data: Path, daemon: str | None, *, lines: int, follow: bool) -> None:
-    """Recent log lines of the daemons."""
+    """Show recent log lines of the daemons."""
     installation = Installation(data)
     paths = sorted(installation.logs.glob("*.log"))
     if daemon is not None:

@@ -29,23 +29,26 @@ TRANSLATES = re.compile(r"\b(masquerade|snat)\b")
 
 @click.group()
 def nat() -> None:
-    """Guests' way to the world, by this machine's address."""
+    """Manage outbound NAT for guests through this machine's address."""
 
 
 @nat.command()
 @data_option
 def on(data: Path) -> None:
-    """Let guests out: forwarding, translation, and the world's names."""
+    """Enable outbound NAT: IP forwarding, address translation and external DNS."""
     switch(Installation(data), wanted=True)
-    click.echo("guests behind a router with a gateway reach the world within a few seconds")
+    click.echo(
+        "NAT enabled: guests behind a router with an external gateway get outbound access "
+        "within a few seconds"
+    )
 
 
 @nat.command()
 @data_option
 def off(data: Path) -> None:
-    """Let them out no more. What others may need, forwarding as such, stays on."""
+    """Disable outbound NAT. IP forwarding stays enabled, because other software may need it."""
     switch(Installation(data), wanted=False)
-    click.echo("guests reach this machine and no further")
+    click.echo("NAT disabled: guests can reach only this machine")
 
 
 def switch(installation: Installation, *, wanted: bool) -> None:
@@ -60,7 +63,7 @@ def switch(installation: Installation, *, wanted: bool) -> None:
                 os.kill(row["pid"], signal.SIGTERM)
     except PermissionError as error:
         raise click.ClickException(
-            f"{error.strerror}: the cloud is somebody else's; sudo?"
+            f"{error.strerror}: the cloud belongs to another user; try sudo"
         ) from None
 
 
@@ -124,10 +127,13 @@ def advice(
         command: The command line for `nat on`.
     """
     if not outside:
-        return f"guests have no way out: there is no external network (see {PAGE})"
+        return f"guests have no outbound access: there is no external network (see {PAGE})"
     if any(network["provider:physical_network"] in carried for network in outside):
         return ""
     for line in filter(TRANSLATES.search, rules.splitlines()):
         if "saddr" not in line or any(cidr in line for cidr in cidrs):
             return ""  # The operator has configured NAT manually.
-    return f"guests reach this machine and no further; `{command}` lets them out (see {PAGE})"
+    return (
+        f"guests can reach only this machine; run `{command}` to enable outbound access (see "
+        f"{PAGE})"
+    )

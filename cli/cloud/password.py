@@ -18,9 +18,15 @@ from core.installation import Installation
 
 @click.command()
 @data_option
-@click.option("--ask", is_flag=True, help="Ask for it: the one that counts already, or a new one.")
+@click.option(
+    "--prompt",
+    "--ask",
+    "ask",
+    is_flag=True,
+    help="Prompt for the password: either the current password or a new one.",
+)
 def password(data: Path, *, ask: bool) -> None:
-    """Give the cloud's administrator a new password, which `ringstack env` prints from now on."""
+    """Reset the administrator password and store it for `ringstack env`."""
     installation = Installation(data)
     if installation.supervisor_pid() is None and installation.exists:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")

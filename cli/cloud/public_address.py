@@ -23,14 +23,14 @@ FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 HOST = re.compile("[a-z0-9.:_-]+")
 USUAL_PORTS = {"http": 80, "https": 443}
 OPTIONS = (
-    click.option("--tls/--no-tls", default=None, help="Serve HTTPS, with an own certificate."),
-    click.option("--certificate", type=FILE, help="PEM file for HTTPS instead of an own one."),
-    click.option("--certificate-key", type=FILE, help="Its key, without a pass phrase."),
-    click.option("--public-url", metavar="URL", help="Where clients find the APIs."),
-    click.option("--public-object-url", metavar="URL", help="Where they find the object store."),
     click.option(
-        "--trusted-proxy", multiple=True, metavar="ADDR", help="Whose X-Forwarded headers count."
+        "--tls/--no-tls", default=None, help="Serve HTTPS with a self-signed certificate."
     ),
+    click.option("--certificate", type=FILE, help="PEM certificate to use instead."),
+    click.option("--certificate-key", type=FILE, help="Private key, without a passphrase."),
+    click.option("--public-url", metavar="URL", help="Public URL of the APIs."),
+    click.option("--public-object-url", metavar="URL", help="Public URL of the object store."),
+    click.option("--trusted-proxy", multiple=True, metavar="ADDR", help="Trusted proxy addresses."),
 )
 
 
@@ -75,9 +75,11 @@ def settings_of(
         Refused: An option is invalid or conflicts with another.
     """
     if (certificate is None) != (certificate_key is None):
-        raise Refused("HalfCertificate", "--certificate and --certificate-key belong together")
+        raise Refused(
+            "HalfCertificate", "--certificate and --certificate-key must be used together"
+        )
     if certificate is not None and tls is False:
-        raise Refused("HalfCertificate", "--no-tls needs no certificate")
+        raise Refused("HalfCertificate", "--no-tls cannot be used with a certificate")
     files: tuple[Path | str, Path | str] | None = None
     if certificate is not None and certificate_key is not None:
         # Do not resolve symlinks, because renewal tools point them at the newest certificate.

@@ -39,7 +39,7 @@ def troubles(installation: Installation, rows: list[dict[str, Any]]) -> list[Fin
 @data_option
 @json_option
 def status(data: Path, *, as_json: bool) -> None:
-    """Every process, with its ports and memory; and what is wrong, if anything."""
+    """Show each process with its ports and memory usage, and any problems."""
     installation = Installation(data)
     rows = processes(installation)
     if as_json:
@@ -53,7 +53,7 @@ def status(data: Path, *, as_json: bool) -> None:
         ports = ", ".join(f"{name} {port}" for name, port in row["ports"].items())
         state = "" if row["ready"] else "  (not ready)" if row["pid"] else "  (about to start)"
         if row.get("silent") or row.get("starting"):
-            state = "  (does not respond)" if row["silent"] else "  (starting)"
+            state = "  (not responding)" if row["silent"] else "  (starting)"
         if row.get("waiting_for"):
             state = f"  (waiting for {row['waiting_for']})"
         click.echo(

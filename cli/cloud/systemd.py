@@ -56,7 +56,7 @@ def escaped(path: Path) -> str:
     """Escape a path for a unit file, or raise Refused if it has control characters."""
     text = str(path)
     if any(ord(character) < 32 for character in text):
-        raise Refused("BadPath", f"{text!r} cannot stand in a service of systemd")
+        raise Refused("BadPath", f"{text!r} is not allowed in a systemd unit")
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
 
 
@@ -78,7 +78,7 @@ def install_all(root: Path, program: Path, data: Path) -> list[str]:
     write_durably(note, os.fsencode(f"{data}\n"), 0o644)
     write_durably(unit, unit_text(link, data).encode(), 0o644)
     return [
-        f"{link}: the command, for all users",
+        f"{link}: command installed for all users",
         f"{unit}: starts the cloud in {data}",
         *warnings(program),
     ]
@@ -95,25 +95,28 @@ def warnings(program: Path) -> list[str]:
         return []
     owner_name = pwd.getpwuid(writer).pw_name
     return [
-        f"{existing_path} belongs to {owner_name}, who can change what root runs: install from a clone of root's if that is too much"
+        (
+            f"{existing_path} belongs to {owner_name}, and that user can change code that "
+            "root runs: to prevent this, install from a clone owned by root"
+        )
     ]
 
 
 @click.command()
 @data_option
 def install(data: Path) -> None:
-    """Put `ringstack` on everybody's path, and have the machine start the cloud."""
+    """Install the `ringstack` command for all users, and start the cloud at boot."""
     if os.geteuid():
-        raise click.ClickException("this needs root: sudo make install")
+        raise click.ClickException("installation requires root: run `sudo make install`")
     program = Path(sys.prefix) / "bin" / "ringstack"
     for line in install_all(Path("/"), program, data):
         click.echo(line)
     if not Path("/run/systemd/system").exists() or shutil.which("systemctl") is None:
-        click.echo("systemd does not run here: the cloud is started with `ringstack up`")
+        click.echo("systemd is not running: start the cloud with `ringstack up`")
         return
     subprocess.run(["systemctl", "daemon-reload"], check=True)
     subprocess.run(["systemctl", "enable", "ringstack"], check=True)
-    click.echo("it starts with the machine; now: systemctl start ringstack")
+    click.echo("the cloud will start at boot; to start it now, run: systemctl start ringstack")
 
 
 if __name__ == "__main__":

@@ -59,26 +59,26 @@ DATABASE = "postgresql+asyncpg://"
 
 @click.command()
 @data_option
-@click.option("--devices", multiple=True, metavar="N|PATH", help="How many, or each directory.")
-@click.option("--detach", is_flag=True, help="Return once the cloud serves.")
+@click.option("--devices", multiple=True, metavar="N|PATH", help="Device count, or each directory.")
+@click.option("--detach", is_flag=True, help="Return when the cloud is ready.")
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
 @click.option(
     "--database", default="", metavar="URL", help="postgresql+asyncpg://… [default: SQLite]"
 )
-@click.option("--cluster-listen", metavar="HOST:PORT", help="Where other nodes reach this one.")
-@click.option("--plain-links", is_flag=True, help="No TLS between the storage of nodes.")
-@click.option("--name", help="This node's name. [default: the host's]")
+@click.option("--cluster-listen", metavar="HOST:PORT", help="Address for traffic between nodes.")
+@click.option("--plain-links", is_flag=True, help="Disable TLS for inter-node storage traffic.")
+@click.option("--name", help="Node name. [default: hostname]")
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
-@click.option("--region", default=REGION, show_default=True, help="Its name for clients.")
+@click.option("--region", default=REGION, show_default=True, help="Region name shown to clients.")
 @without_option
-@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one for each device]")
+@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(
     "--proxies",
     type=click.IntRange(1, 64),
     default=None,
-    help="Proxy processes [default: one for each two cores]",
+    help="Proxy processes. [default: one per two cores]",
 )
 @public_options
 def up(
@@ -100,11 +100,13 @@ def up(
     without: tuple[str, ...],
     public: Mapping[str, Any],
 ) -> None:
-    """Start a cloud on this machine (made at the first start)."""
+    """Start a cloud on this machine, creating it on first use."""
     began = time.monotonic()
     installation = Installation(data)
     if database and not database.startswith(DATABASE):
-        raise Refused("BadDatabase", f"--database is {DATABASE}USER:PASSWORD@HOST/NAME")
+        raise Refused(
+            "BadDatabase", f"--database must have the form {DATABASE}USER:PASSWORD@HOST/NAME"
+        )
     wait_until_settled(installation)
     if installation.supervisor_pid() is not None:
         if devices:
@@ -179,7 +181,8 @@ def wait_until_settled(installation: Installation) -> None:
         if time.monotonic() > deadline:
             pid = installation.supervisor_pid()
             raise Conflict(
-                "Unsettled", f"process {pid} neither starts nor stops this cloud; see its log"
+                "Unsettled",
+                f"timed out waiting for process {pid} to start or stop this cloud; see its log",
             )
         time.sleep(0.05)
 
@@ -195,7 +198,7 @@ def wait_for_leftovers(installation: Installation) -> None:
         while installation.process_runs(state.pid, state.module):
             if time.monotonic() > deadline:
                 raise Conflict(
-                    "Leftover", f"process {state.pid} of an earlier start does not end: kill it"
+                    "Leftover", f"process {state.pid} from an earlier start has not exited: kill it"
                 )
             time.sleep(0.05)
 
@@ -226,7 +229,9 @@ def change(
 
         check_rename(installation, new_config)
     if plain_links and not (cluster_listen := cluster_listen or new_config.cluster_listen):
-        raise Refused("NoCluster", "--plain-links is for links between nodes: see --cluster-listen")
+        raise Refused(
+            "NoCluster", "--plain-links applies only to links between nodes: see --cluster-listen"
+        )
     if cluster_listen and cluster_listen != new_config.cluster_listen:
         check_cluster_listen(cluster_listen)
     opened = msgspec.structs.replace(
@@ -267,7 +272,10 @@ def moved(installation: Installation, overrides: Mapping[str, Any]) -> Config:
     is_known = config.cluster_listen and not config.identity
     differs = any(getattr(new_config, name) != getattr(config, name) for name in PLACE)
     if differs and is_known and len(roster_of(installation).members) > 1:
-        raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
+        raise Conflict(
+            "NotAlone",
+            "the cluster address cannot change, because other nodes use it to reach this node",
+        )
     former = sorted({*config.former, *doors_of(config)})
     return msgspec.structs.replace(new_config, former=tuple(former))
 
@@ -279,7 +287,7 @@ def check_unchanged(
     config = installation.config()
     if any(getattr(config, name) != value for name, value in public.items()):
         raise Conflict(
-            "Running", "stop the cloud first (`ringstack down`): this changes how clients reach it"
+            "Running", "stop the cloud first (`ringstack down`) to change its public endpoints"
         )
     check_same_settings(config, cli_options)
     settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
@@ -292,7 +300,7 @@ def check_unchanged(
         is_given = cli_options.get(option) or (option == "zone" and option in cli_options)
         if is_given and cli_options[option] != getattr(config, setting):
             flag = option.replace("_", "-")
-            raise Conflict("Running", f"stop the cloud first (`ringstack down`): --{flag} changes")
+            raise Conflict("Running", f"stop the cloud first (`ringstack down`) to change --{flag}")
 
 
 def welcome(installation: Installation, began: float) -> None:
@@ -320,9 +328,9 @@ def warn_of_devices(installation: Installation) -> None:
     ]
     hint = f"see `{command_line_for(installation)('doctor')}`"
     if refused:
-        click.echo(f"  warning      {refused} devices are not served: {hint}")
+        click.echo(f"  warning      {refused} devices are unavailable: {hint}")
     if late:
-        click.echo(f"  warning      {', '.join(late)} still recovers its log: {hint}")
+        click.echo(f"  warning      {', '.join(late)} is still replaying its log: {hint}")
     if warning := shared_disk_warning(installation):
         click.echo(f"  warning      {warning}")
 
@@ -340,7 +348,7 @@ def prepare_compute(installation: Installation) -> dict[str, str]:
         return {"servers": f"not on this machine: {missing}"}
     from cli.cloud.default_resources import is_seeded, seed_quietly, wait_for_host
 
-    click.echo("Objects are served; servers will be possible in some seconds.")
+    click.echo("Object storage is ready; the compute service will be ready in a few seconds.")
     notices = {}
     try:
         if not config.identity and not asyncio.run(is_seeded(installation)):
@@ -350,12 +358,12 @@ def prepare_compute(installation: Installation) -> dict[str, str]:
 
         command = command_line_for(installation)("nat on")
         if missing := asyncio.run(egress_problem(installation, command)):
-            notices["way out"] = missing
+            notices["egress"] = missing
     except Conflict as error:
         return {"servers": f"none: {error.message}"}
     except RingstackError as error:
         logs_command = command_line_for(installation)("logs compute")
-        return {"servers": f"not yet: {error.message}; why: {logs_command}"}
+        return {"servers": f"not ready: {error.message}; for details, run: {logs_command}"}
     return notices
 
 
@@ -398,7 +406,10 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
     if set(device_paths(installation, devices)) != current_paths:
         raise Conflict(
             "OtherDevices",
-            f"the cloud in {installation.data} has other devices; change them with `ringstack ring`",
+            (
+                f"the cloud in {installation.data} uses different devices; change them with "
+                "`ringstack ring`"
+            ),
         )
 
 
@@ -428,8 +439,11 @@ def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> No
         current_text = ", ".join(current) if isinstance(current, tuple) else current
         raise Conflict(
             "Settled",
-            f"--{option.replace('_', '-')} is settled when a cloud is made, here as "
-            f"{current_text or 'none'!r}: leave it out, or make another cloud with --data",
+            (
+                f"--{option.replace('_', '-')} was set to {current_text or 'none'!r} when the "
+                "cloud was created and cannot change: omit it, or create another cloud with "
+                "--data"
+            ),
         )
 
 
@@ -447,7 +461,10 @@ def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
             reason = os.strerror(error.errno) if error.errno else str(error)
             raise Conflict(
                 "PortTaken",
-                f"cannot listen on {listen}:{port} ({reason}): stop what uses it, or choose another with {option}",
+                (
+                    f"cannot listen on {listen}:{port} ({reason}): free the port, or choose "
+                    f"another with {option}"
+                ),
             ) from None
 
 
@@ -490,15 +507,21 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     with os.fdopen(reader, "rb") as pipe:
         if not select.select([pipe], [], [], PATIENT_S)[0]:
             doctor_command = command_line_for(installation)("doctor")
-            click.echo(f"Still starting; `{doctor_command}` tells who is not ready yet.", err=True)
+            click.echo(
+                f"Still starting; run `{doctor_command}` to see which daemons are not ready.",
+                err=True,
+            )
         ready_message = pipe.read()
     if ready_message != b"ready":
         process.wait(START_TIMEOUT_S)
         if ready_message == STOPPED or process.returncode == -signal.SIGTERM:
-            raise Unavailable("StartStopped", "the cloud was told to stop while it started")
+            raise Unavailable("StartStopped", "the cloud received a stop request during startup")
         # On a full disk, the logs cannot show the cause.
         if shutil.disk_usage(installation.data).free < LEFT_BYTES:
-            text = f"the disk of {installation.data} is full: free some MiB there, but nothing below that directory except in `logs`"
+            text = (
+                f"the disk of {installation.data} is full: free a few MiB, but delete nothing "
+                "in that directory except in `logs`"
+            )
             raise Unavailable("StartFailed", f"the cloud did not start: {text}")
         log_lines = log_tail(installation, ready_message.decode().split() or ["supervisor"])
         raise Unavailable("StartFailed", f"the cloud did not start:\n{log_lines}")
@@ -512,7 +535,7 @@ def log_tail(installation: Installation, names: list[str]) -> str:
         path = installation.logs / f"{name}.log"
         text = path.read_text(errors="replace") if path.exists() else ""
         lines += [f"  {path.name}: {line[-400:]}" for line in text.strip().splitlines()[-3:]]
-    return "\n".join(lines) + f"\nMore in {installation.logs}."
+    return "\n".join(lines) + f"\nFull logs are in {installation.logs}."
 
 
 def stay(supervisor: subprocess.Popen[bytes]) -> int:
@@ -527,7 +550,7 @@ def stay(supervisor: subprocess.Popen[bytes]) -> int:
 
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
-    click.echo("Ctrl-C stops it.")
+    click.echo("Press Ctrl-C to stop the cloud.")
     status = supervisor.wait()
     click.echo("stopped")
     return status

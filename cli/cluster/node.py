@@ -50,7 +50,7 @@ KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
 @click.group()
 def node() -> None:
-    """Machines of this cloud: let them join, list and remove them."""
+    """Add, list, repair and remove cluster nodes."""
 
 
 @node.command()
@@ -62,10 +62,10 @@ def node() -> None:
     type=click.IntRange(1, 10_080),
     default=60,
     show_default=True,
-    help="Minutes until it is too old.",
+    help="Token lifetime in minutes.",
 )
 def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
-    """A token that lets one machine join, once."""
+    """Create a single-use join token for a new node."""
     from noded import primary
 
     installation = Installation(data)
@@ -107,20 +107,31 @@ async def request_join_token(installation: Installation, roster: Membership, val
 @node.command()
 @click.argument("address")
 @data_option
-@click.option("--token", "token_text", required=True, help="From `ringstack node token`.")
-@click.option("--devices", multiple=True, metavar="N|PATH", help="How many, or each directory.")
-@click.option("--name", help="This node's name. [default: the host's]")
+@click.option(
+    "--token", "token_text", required=True, help="Join token from `ringstack node token`."
+)
+@click.option("--devices", multiple=True, metavar="N|PATH", help="Device count, or each directory.")
+@click.option("--name", help="Node name. [default: hostname]")
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
 @click.option("--region", type=click.IntRange(0, 65535), default=1, show_default=True)
-@click.option("--cluster-listen", required=True, metavar="HOST:PORT", help="Where others reach it.")
-@click.option("--plain-links", is_flag=True, help="No TLS between the storage of nodes.")
+@click.option(
+    "--cluster-listen",
+    required=True,
+    metavar="HOST:PORT",
+    help="Address for traffic between nodes.",
+)
+@click.option("--plain-links", is_flag=True, help="Disable TLS for inter-node storage traffic.")
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
-@click.option("--proxies", type=click.IntRange(1, 64), help="[default: one for each two cores]")
-@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one for each device]")
+@click.option("--proxies", type=click.IntRange(1, 64), help="[default: one per two cores]")
+@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @without_option
-@click.option("--no-start", is_flag=True, help="Only join; `ringstack up` starts it.")
+@click.option(
+    "--no-start",
+    is_flag=True,
+    help="Join without starting; start the node later with `ringstack up`.",
+)
 @json_option
 def join(
     address: str,
@@ -142,11 +153,13 @@ def join(
     no_start: bool,
     as_json: bool,
 ) -> None:
-    """Make this machine a node of the cluster that has a node at ADDRESS."""
+    """Join this machine to a cluster through the existing node at ADDRESS."""
     began = time.monotonic()
     installation = Installation(data)
     if installation.exists or installation.identity.exists():
-        raise Conflict("Exists", f"there is a cloud in {installation.data}: choose another --data")
+        raise Conflict(
+            "Exists", f"a cloud already exists in {installation.data}: choose another --data"
+        )
     check_never_ran(installation)
     member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
     check_member(member)
@@ -187,15 +200,16 @@ def join(
         facts = {"node": member.name, "staged_devices": len(paths), "object_url": url}
         click.echo(json.dumps({**facts, "started": not no_start}, indent=2))
         return
-    click.echo(f"{member.name} is a node of the cluster; its {len(paths)} devices are staged.")
+    click.echo(f"{member.name} joined the cluster; its {len(paths)} devices are staged.")
     if not no_start:
         start(installation, detach=True)
         welcome(installation, began)
-    click.echo("Next, on the keeper: ringstack ring plan, then apply.")
+    click.echo("Next, on the primary node: ringstack ring plan, then apply.")
     roster = Trust(installation.identity).roster()
     if len(roster.members) == 2:
         click.echo(
-            f"With two machines the cloud still stops when {roster.keeper} is away; with a third one any may be."
+            f"With two nodes, the cloud still stops when {roster.keeper} is down. With "
+            "three, any one node can be down."
         )
 
 
@@ -254,10 +268,10 @@ def store_welcome(
     authority.store_certificate(installation.identity, welcome.certificate, pem)
     authority.verify(pem, welcome.roster)
     write_durably(installation.identity / ROSTER, welcome.roster)
-    RingStore(installation.ring).write(decode_epoch(welcome.ring, "the keeper's ring"))
+    RingStore(installation.ring).write(decode_epoch(welcome.ring, "the primary node's ring"))
     for name, key in welcome.keys.items():
         if not KEY_FILE.match(name):
-            raise Corrupt("BadKeyName", f"the keeper has a key file named {name!r}")
+            raise Corrupt("BadKeyName", f"the primary node has a key file named {name!r}")
         make_directory((installation.data / "keys" / name).parent)
         write_durably(installation.data / "keys" / name, key)
     without = set(config.without)
@@ -288,7 +302,7 @@ def out_of_reach(url: str, config: Config) -> bool:
 @data_option
 @json_option
 def list_(data: Path, *, as_json: bool) -> None:
-    """Every node: its place, its devices, and how it is."""
+    """List the nodes with their address, region, zone, devices and state."""
     from noded.primary import roster_of
 
     installation = Installation(data)
@@ -300,8 +314,8 @@ def list_(data: Path, *, as_json: bool) -> None:
     wide = max(len("node"), *(len(row["name"]) for row in rows))
     click.echo(f"{'node':<{wide}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state")
     for row in rows:
-        state = f"ring {row['ring']}" if row["up"] else "does not answer"
-        role = ", keeper" if row["keeper"] else ", lost" if row["lost"] else ""
+        state = f"ring {row['ring']}" if row["up"] else "unreachable"
+        role = ", primary" if row["keeper"] else ", lost" if row["lost"] else ""
         click.echo(
             f"{row['name']:<{wide}}  {row['address']:<24} {row['region']:>6} {row['zone']:>5} "
             f"{row['devices']:>7}  {state}{role}"
@@ -312,7 +326,7 @@ def list_(data: Path, *, as_json: bool) -> None:
 @data_option
 @json_option
 def repair(data: Path, *, as_json: bool) -> None:
-    """Have every node compare its devices with the others now, and repair what differs."""
+    """Compare the replicas on all nodes now, and repair any differences."""
     from noded.primary import roster_of
 
     installation = Installation(data)
@@ -321,7 +335,7 @@ def repair(data: Path, *, as_json: bool) -> None:
         click.echo(json.dumps({"silent": silent}))
         return
     for name in silent:
-        click.echo(f"node {name} does not answer")
+        click.echo(f"node {name} is unreachable")
 
 
 async def repair_now(installation: Installation, roster: Membership) -> list[str]:
@@ -375,15 +389,17 @@ def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
     try:
         count = len(asyncio.run(servers_on(installation, name)))
     except RingstackError as error:
-        text = f"whether node {name} has servers is not known ({error.message})"
-        advice = f"see {listing} later" if lost else "the cloud has to run for this"
+        text = f"could not check whether node {name} has servers ({error.message})"
+        advice = f"see {listing} later" if lost else "the cloud must be running"
     else:
         if not count:
             return ""
         text = f"node {name} has {count} server{'s' * (count != 1)} ({listing})"
-        advice = f"`openstack server {'evacuate' if lost else 'migrate'}` moves them away"
+        advice = f"move them with `openstack server {'evacuate' if lost else 'migrate'}`"
     if not lost:
-        raise Conflict("NodeHasServers", f"{text}: {advice}; or say --lost if it is gone for good")
+        raise Conflict(
+            "NodeHasServers", f"{text}: {advice}; or use --lost if the node is permanently lost"
+        )
     return f"{text}: {advice}"
 
 
@@ -391,14 +407,19 @@ def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
 @click.argument("name")
 @data_option
 @json_option
-@click.option("--lost", is_flag=True, help="It is gone, with what its devices hold.")
+@click.option(
+    "--lost", is_flag=True, help="The node and the data on its devices are permanently lost."
+)
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="With --lost: go on with what is left, even where that is no majority. Newest records may be lost.",
+    help=(
+        "With --lost: continue with the remaining replicas, even without a quorum. The "
+        "newest records may be lost."
+    ),
 )
 def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: bool) -> None:
-    """Put the node NAME out of the cluster for good."""
+    """Remove node NAME from the cluster permanently."""
     from cli.cluster import rebalance
     from noded import primary as keeper
 
@@ -406,9 +427,11 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     if not installation.exists:
         raise Refused("NoInstallation", f"there is no cloud in {installation.data}")
     if lost and answers(installation, name):
-        raise Conflict("NotLost", f"node {name} answers: empty its devices, or stop it first")
+        raise Conflict(
+            "NotLost", f"node {name} is still running: drain its devices, or stop it first"
+        )
     if accept_loss and not lost:
-        raise click.UsageError("--accept-loss goes with --lost.")
+        raise click.UsageError("--accept-loss requires --lost.")
     keeper.require_primary(installation)
     # Raises for an unknown node and for the primary node.
     keeper.roster_of(installation).without(name)
@@ -425,10 +448,12 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         click.echo(json.dumps({"removed": name, "staged_devices": staged, "for_good": removed}))
         return
     if removed:
-        click.echo(f"Node {name} is removed; its certificate counts no more.")
+        click.echo(f"Node {name} is removed; its certificate is revoked.")
     else:
-        click.echo(f"Node {name} is lost. Should it come back whole, its devices are staged again;")
-        click.echo(f"once they have left the ring, `node remove {name}` puts it out for good.")
+        click.echo(
+            f"Node {name} is marked as lost. If it returns intact, its devices are staged again;"
+        )
+        click.echo(f"after they have left the ring, `node remove {name}` removes it permanently.")
     if staged:
         numbers = ", ".join(map(str, staged))
         click.echo(f"Its devices {numbers} leave the ring with the next `ringstack ring apply`.")

@@ -43,7 +43,7 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
     if old.cluster_listen is not None and len(roster_of(installation).members) > 1:
         if plain_links and not old.plain_links:
             raise Conflict(
-                "NotAlone", "other nodes expect TLS: --plain-links is settled when they join"
+                "NotAlone", "other nodes expect TLS: --plain-links cannot change after they join"
             )
         if listen != old.cluster_listen:
             readdress(installation, listen)
@@ -55,9 +55,12 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
     with store.locked():
         draft, current = store.draft(), store.current()
         if current is None or current.joint or draft.devices != current.devices:
-            raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
+            raise Conflict("Staged", "a ring change is staged: apply or unstage it first")
         if any(device.node != config.node for device in draft.devices):
-            raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
+            raise Conflict(
+                "NotAlone",
+                "the cluster address cannot change, because other nodes use it to reach this node",
+            )
         # Validate now, so that the change cannot be rejected after it has started.
         _addresses(installation, config, current)
         write_durably(installation.data / UNDER_WAY, b"")
@@ -109,7 +112,9 @@ def check_cluster_listen(address: str) -> None:
         check_member(Member("any", f"tls:{address}", 1, 1))
         listener_at(*split_host(address)).close()
     except Refused:
-        raise Refused("BadAddress", f"--cluster-listen is HOST:PORT, not {address!r}") from None
+        raise Refused(
+            "BadAddress", f"--cluster-listen must be HOST:PORT, not {address!r}"
+        ) from None
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
         text = f"cannot listen on {address} ({reason}): choose another with --cluster-listen"
@@ -129,14 +134,17 @@ def readdress(installation: Installation, address: str) -> None:
     if primary_member is None or primary_member.name == config.node:
         raise Conflict(
             "Keeper",
-            f"this is the keeper, and the other nodes know it at {config.cluster_listen}: give the machine that address again",
+            (
+                "this is the primary node, and other nodes reach it at "
+                f"{config.cluster_listen}: restore that address on this machine"
+            ),
         )
     response = asyncio.run(
         _send_readdress(installation, trust, primary_member.address, f"tls:{address}")
     )
     store = RingStore(installation.ring)
     take_roster(trust, store, response.roster)
-    store.store(decode_epoch(response.ring, "the keeper's ring"))
+    store.store(decode_epoch(response.ring, "the primary node's ring"))
     installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
 
 
@@ -147,7 +155,7 @@ async def _send_readdress(
     try:
         if not await link.wait_up(ANSWER_S):
             raise Unavailable(
-                "NoKeeper", f"the keeper at {primary_address} does not answer: try again"
+                "NoKeeper", f"the primary node at {primary_address} is unreachable: try again"
             )
         reply = await call_node(link, wire.READDRESS, wire.encode(address))
         return wire.decode(reply, wire.Readdressed)
@@ -164,8 +172,11 @@ def check_addresses(config: Config) -> None:
     if gone:
         raise Conflict(
             "NoAddress",
-            f"this machine has no address {', '.join(sorted(set(gone.values())))} any more: start with its new one "
-            f"(`ringstack up {' '.join(gone)}`)",
+            (
+                "this machine no longer has the address "
+                f"{', '.join(sorted(set(gone.values())))}: start with the new address "
+                f"(`ringstack up {' '.join(gone)}`)"
+            ),
         )
 
 

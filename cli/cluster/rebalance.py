@@ -87,7 +87,8 @@ def follow(data: Path, goal: Goal) -> bool:
                     return
                 if installation.supervisor_pid() is None:
                     raise Unavailable(
-                        "NotRunning", "the cloud is not running; data moves on after `ringstack up`"
+                        "NotRunning",
+                        "the cloud is not running; rebalancing resumes after `ringstack up`",
                     )
                 text = describe(stand, paused=store.throttle().paused)
                 done = max(0, goal.planned_parts - stand.left_parts)
@@ -115,8 +116,11 @@ def describe(stand: RebalanceProgress, *, paused: bool) -> str:
         names = ", ".join(
             f"{device.name} ({device.path} on {device.node})" for device in stand.awaited
         )
-        return f"no answer from {names}: `ringstack doctor` there says why; `ringstack ring abort` turns back"
-    phase = "index ranges catch up; " if stand.joint else ""
+        return (
+            f"no response from {names}: run `ringstack doctor` there, or roll back with "
+            "`ringstack ring abort`"
+        )
+    phase = "index ranges are catching up; " if stand.joint else ""
     until = "" if stand.left_s is None else f", about {duration(stand.left_s)}"
     rate = f" at {format_bytes(round(stand.rate_bytes_s))}/s" if stand.rate_bytes_s else ""
     return f"{phase}{format_bytes(stand.left_bytes)} left{rate}{until}"
@@ -128,19 +132,22 @@ def show_health(report: dict[str, Any], say: Callable[[str], None]) -> None:
         say("The cloud is not running.")
         return
     for name in report["silent"]:
-        say(f"Device {name} does not answer: what it holds has a copy less until it comes back.")
+        say(f"Device {name} is unreachable: its data has one replica fewer until it returns.")
     for name in report["failed"]:
         say(
-            f"Device {name} takes no writes, and others stand in: its disk has failed or was removed; see `ringstack doctor`."
+            f"Device {name} rejects writes, so handoff devices are in use: its disk has "
+            "failed or was removed; see `ringstack doctor`."
         )
     for name in report["learning"]:
         say(
-            f"Device {name} may have forgotten records: until it has learned them again from all others, it takes part in no decision."
+            f"Device {name} may have lost records: it is excluded from quorums until it "
+            "has recovered them from all other replicas."
         )
     for row in report["lagging"]:
         size = format_bytes(row["missing_bytes"])
         say(
-            f"Device {row['device']} lacks {row['missing']} pieces or ranges ({size}): repair copies them."
+            f"Device {row['device']} is missing {row['missing']} pieces or ranges "
+            f"({size}): repair will copy them."
         )
     if report["replicated_in_s"]:
         rate = format_bytes(report["repair_bytes_s"])
@@ -148,7 +155,7 @@ def show_health(report: dict[str, Any], say: Callable[[str], None]) -> None:
     if report["stray_pieces"] or report["stray_registers"]:
         say(
             f"{report['stray_pieces']} pieces ({format_bytes(report['stray_bytes'])}) and "
-            f"{report['stray_registers']} registers are on devices that they are about to leave."
+            f"{report['stray_registers']} registers are waiting to move to other devices."
         )
     if report["replicated"]:
-        say("Everything is where it belongs, in full.")
+        say("All data is correctly placed and fully replicated.")

@@ -32,7 +32,7 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     others = current is None or any(device.node != config.node for device in current.devices)
     if current is None or others or (roster is not None and len(roster.members) > 1):
         raise Conflict(
-            "NotAlone", "other nodes know this one by its name and zone: they cannot change"
+            "NotAlone", "the node name and zone cannot change, because other nodes depend on them"
         )
     if roster is not None and new_config.node in roster.removed:
         raise Conflict("NodeRemoved", f"node {new_config.node} was removed: choose another name")
@@ -45,16 +45,15 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     if current.joint or store.goal() is not None:
         raise Conflict(
             "RingChanges",
-            "a change of the ring is under way: start as before, and wait for its end",
+            "a rebalance is in progress: start with the previous settings and wait for "
+            "it to finish",
         )
     if store.draft().devices != current.devices:
-        raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
+        raise Conflict("Staged", "a ring change is staged: apply or unstage it first")
     if new_config.zone != config.zone and any(
         device.zone != config.zone for device in current.devices
     ):
-        raise Conflict(
-            "Zones", "the devices of this node have zones of their own: leave --zone out"
-        )
+        raise Conflict("Zones", "the devices of this node have individual zones: omit --zone")
     if new_config.node != config.node:
         _in_database(
             installation,

@@ -38,7 +38,7 @@ CODEC_DEFAULT = "isa_l_rs_cauchy"
 
 @click.group()
 def ring() -> None:
-    """Devices, placement and rebalancing."""
+    """Manage storage devices, data placement and rebalancing."""
 
 
 @ring.command()
@@ -55,8 +55,10 @@ def ring() -> None:
 @click.option(
     "--overload",
     type=float,
-    help="Percent a device may exceed its weight's share so that replicas are kept apart. "
-    "[default: as much as it takes]",
+    help=(
+        "Percentage by which a device may exceed its weighted share to keep replicas "
+        "dispersed. [default: unlimited]"
+    ),
 )
 @click.option("--seed", help="64-bit salt, hexadecimal. [default: random]")
 def create(
@@ -68,7 +70,7 @@ def create(
     overload: float | None,
     seed: str | None,
 ) -> None:
-    """Start a ring: 2^PART_POWER partitions, no devices yet."""
+    """Create an empty ring with 2^PART_POWER partitions."""
     settings = Settings(
         part_power,
         secrets.randbits(64) if seed is None else _parse_seed(seed),
@@ -83,7 +85,7 @@ def create(
     make_directory(store.directory)
     with store.locked():
         if store.has_draft() or store.numbers():
-            raise Conflict("RingExists", f"there is a ring in {store.directory} already")
+            raise Conflict("RingExists", f"a ring already exists in {store.directory}")
         store.write_draft(Draft(settings, policies))
     click.echo(f"Created a ring of {settings.part_count} partitions in {store.directory}.")
     click.echo("Next: ringstack ring add, then plan and apply.")
@@ -128,10 +130,10 @@ def _parse_seed(text: str) -> int:
 
 @ring.command()
 @data_option
-@click.option("--node", help="Name of the device's machine. [default: this one]")
+@click.option("--node", help="Node that holds the device. [default: this node]")
 @click.option(
     "--address",
-    help="unix:PATH, tcp:HOST:PORT or tls:HOST:PORT of its objectd. [default: the next]",
+    help="unix:PATH, tcp:HOST:PORT or tls:HOST:PORT of its objectd. [default: next available]",
 )
 @click.option("--path", required=True, help="The device's directory on that node.")
 @click.option("--region", type=int, default=1, show_default=True)
@@ -156,7 +158,7 @@ def add(
 @click.argument("device")
 @click.argument("weight", type=float)
 def set_weight(data: Path, *, device: str, weight: float) -> None:
-    """Stage a new WEIGHT for DEVICE; 0 empties it."""
+    """Stage a new WEIGHT for DEVICE. A weight of 0 drains the device."""
     ring_change.set_weight(Installation(data), device, weight)
     click.echo(f"Staged weight {weight:g} for device {device}; see ringstack ring plan.")
 
@@ -165,7 +167,7 @@ def set_weight(data: Path, *, device: str, weight: float) -> None:
 @data_option
 @click.argument("device")
 def remove(data: Path, *, device: str) -> None:
-    """Stage the removal of DEVICE; the next epochs empty it first."""
+    """Stage the removal of DEVICE. The device is drained first."""
     ring_change.remove_device(Installation(data), device)
     click.echo(f"Staged the removal of device {device}; see ringstack ring plan.")
 
@@ -174,7 +176,7 @@ def remove(data: Path, *, device: str) -> None:
 @data_option
 @json_option
 def plan(data: Path, *, as_json: bool) -> None:
-    """Show what apply would move, in all and per device."""
+    """Preview the data movement for the staged changes, in total and per device."""
     planned = ring_change.plan(Installation(data), _live(data))
     if as_json:
         _print_json(planned.to_json())
@@ -185,31 +187,31 @@ def plan(data: Path, *, as_json: bool) -> None:
 @ring.command()
 @data_option
 def unstage(data: Path) -> None:
-    """Forget what is staged, devices of new nodes too; the ring stays as it is."""
+    """Discard all staged changes, including the devices of new nodes."""
     ring_change.discard_staged(Installation(data))
-    click.echo("Nothing is staged any more.")
+    click.echo("Staged changes discarded.")
 
 
 @ring.command()
 @data_option
 @json_option
-@click.option("--detach", is_flag=True, help="Do not wait until everything has moved.")
+@click.option("--detach", is_flag=True, help="Do not wait for the rebalance to finish.")
 def apply(data: Path, *, as_json: bool, detach: bool) -> None:
-    """Set out for the ring that was staged, and show how it comes along.
+    """Apply the staged changes and show rebalance progress.
 
-    The running cloud moves its data epoch by epoch; this command may be interrupted at any time.
+    The running cloud moves data one epoch at a time. It is safe to interrupt this command.
     """
     installation = Installation(data)
     planned = ring_change.apply(installation, _live(data), time.time_ns() // 1000)
     if as_json:
         _print_json(planned.to_json() | {"moving": planned.moving})
     elif not (planned.changes or planned.moving):
-        click.echo("Nothing is staged; the ring stays as it is.")
+        click.echo("Nothing is staged; the ring is unchanged.")
     elif not planned.moving:
         number, parts = planned.changes[-1].epoch.number, planned.plan.parts
         click.echo(f"The ring is at epoch {number}; {parts} replicas moved.")
     elif installation.supervisor_pid() is None:
-        click.echo(f"{planned.plan.parts} replicas move once the cloud runs: ringstack up")
+        click.echo(f"{planned.plan.parts} replicas will move when the cloud starts: ringstack up")
     elif not detach:
         _follow(data)
 
@@ -229,61 +231,61 @@ def _follow(data: Path) -> None:
 
     goal = _store(data).goal()
     if goal is None:
-        click.echo("Nothing moves.")
+        click.echo("No data needs to move.")
     elif rebalance.follow(data, goal):
         epoch = _store(data).current()
         click.echo(f"The ring is at epoch {epoch.number if epoch else 0}.")
         # A finished ring change does not imply that a lost device's replicas have been rebuilt.
         rebalance.show_health(health(_live(data)), click.echo)
     else:
-        click.echo("The data goes on moving; see ringstack ring status.")
+        click.echo("The rebalance continues in the background; see ringstack ring status.")
 
 
 @ring.command()
 @data_option
 def follow(data: Path) -> None:
-    """Show how the change that is under way comes along."""
+    """Show the progress of the current rebalance."""
     _follow(data)
 
 
 @ring.command()
 @data_option
 def pause(data: Path) -> None:
-    """Let nothing move until `resume`; nothing is lost by it."""
+    """Pause the rebalance until `resume`. No data is lost."""
     ring_change.set_throttle(Installation(data), paused=True)
-    click.echo("Paused. ringstack ring resume goes on.")
+    click.echo("Paused. To continue, run ringstack ring resume.")
 
 
 @ring.command()
 @data_option
 def resume(data: Path) -> None:
-    """Go on where `pause` stopped."""
+    """Resume a paused rebalance."""
     ring_change.set_throttle(Installation(data), paused=False)
-    click.echo("Data moves again.")
+    click.echo("Rebalance resumed.")
 
 
 @ring.command()
 @data_option
 @click.argument("rate_mib_s", type=click.IntRange(min=0))
 def throttle(data: Path, *, rate_mib_s: int) -> None:
-    """Let each node move at most RATE_MIB_S MiB a second; 0 is as fast as is kind to clients."""
+    """Limit rebalance traffic to RATE_MIB_S MiB/s per node (0 = automatic)."""
     ring_change.set_throttle(Installation(data), rate_bytes_s=rate_mib_s * 1024 * 1024)
-    click.echo("Set." if rate_mib_s else "As fast as is kind to clients.")
+    click.echo("Set." if rate_mib_s else "The rebalance rate is automatic.")
 
 
 @ring.command()
 @data_option
 def abort(data: Path) -> None:
-    """Turn back: the wanted devices are those from before the change, and what has moved moves back."""
+    """Abort the rebalance: restore the previous devices and move the data back."""
     ring_change.turn_back(Installation(data), time.time_ns() // 1000)
-    click.echo("Turning back; see ringstack ring status.")
+    click.echo("Rolling back; see ringstack ring status.")
 
 
 @ring.command()
 @data_option
 @click.argument("device")
 def drain(data: Path, *, device: str) -> None:
-    """Stage emptying DEVICE; it stays in the ring with weight 0."""
+    """Stage draining DEVICE. The device stays in the ring with weight 0."""
     ring_change.set_weight(Installation(data), device, 0.0)
     click.echo(f"Staged weight 0 for device {device}; see ringstack ring plan.")
 
@@ -294,23 +296,26 @@ def drain(data: Path, *, device: str) -> None:
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="Go on with what is left, even where that is no majority. Newest records may be lost.",
+    help=(
+        "Continue with the remaining replicas, even without a quorum. The newest records "
+        "may be lost."
+    ),
 )
 def replace(data: Path, *, device: str, accept_loss: bool) -> None:
-    """Stage a new, empty device in the place of DEVICE, which is lost: same directory and weight."""
+    """Stage an empty replacement for the lost DEVICE, with the same directory and weight."""
     from cli.cluster import rebalance
 
     installation = Installation(data)
     voices = rebalance.voices(installation)
     number = ring_change.replace_device(installation, device, voices, accept_loss=accept_loss)
-    click.echo(f"Staged device {number} in the place of {device}; see ringstack ring plan.")
+    click.echo(f"Staged device {number} to replace {device}; see ringstack ring plan.")
 
 
 @ring.command()
 @data_option
 @json_option
 def status(data: Path, *, as_json: bool) -> None:
-    """Show the epoch, its quality, what is staged, and what is under-replicated."""
+    """Show the epoch, placement quality, staged changes and under-replicated data."""
     from cli.cluster import rebalance
 
     store = _store(data)
@@ -343,13 +348,15 @@ def status(data: Path, *, as_json: bool) -> None:
         rebalance.show_health(report, click.echo)
         if goal is not None:
             paused = ", paused" if throttle.paused else ""
-            click.echo(f"A change from epoch {goal.from_epoch} is under way{paused}.")
+            click.echo(f"A rebalance from epoch {goal.from_epoch} is in progress{paused}.")
 
 
 @ring.command()
 @data_option
 @json_option
-@click.option("--staged", is_flag=True, help="The wanted devices instead of the current epoch's.")
+@click.option(
+    "--staged", is_flag=True, help="Show the desired devices instead of those in the current epoch."
+)
 def show(data: Path, *, as_json: bool, staged: bool) -> None:
     """List the devices and the policies."""
     store = _store(data)
@@ -380,7 +387,7 @@ def locate(
 ) -> None:
     """Show where an account's records, or a key, are placed."""
     if len(names) > 3 or (not names) == (key_text is None):
-        raise click.UsageError("Give either ACCOUNT [CONTAINER [OBJECT]] or --key HEX.")
+        raise click.UsageError("Specify either ACCOUNT [CONTAINER [OBJECT]] or --key HEX.")
     epoch = _store(data).current()
     if epoch is None:
         raise Refused("NoEpoch", "the ring has no epoch yet; run ringstack ring apply")

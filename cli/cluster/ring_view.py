@@ -23,8 +23,8 @@ def show_plan(planned: Planned) -> None:
     plan = planned.plan
     if planned.critical:
         _print(
-            f"With two machines the cloud stops when {' or '.join(planned.critical)} is away. "
-            "With a third one any of them may be."
+            f"With two nodes, the cloud stops when {' or '.join(planned.critical)} is "
+            "down. With three, any one node can be down."
         )
     for line in planned.staged:
         _print(line)
@@ -36,7 +36,7 @@ def show_plan(planned: Planned) -> None:
         _print(f"{steps}; nothing moves.")
         return
     size = "" if plan.bytes is None else f" ({format_bytes(plan.bytes)})"
-    _print(f"{steps}; {plan.parts} replicas of partitions would move{size}.")
+    _print(f"{steps}; {plan.parts} partition replicas would move{size}.")
     table = _table("device", "in", "out", "bytes in", "bytes out")
     for flow in plan.devices:
         table.add_row(
@@ -113,7 +113,7 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
     for replica, device in enumerate(location.primaries):
         table.add_row(f"primary {replica}", *_device_cells(device))
     for turn, device in enumerate(location.handoffs):
-        table.add_row(f"hand-off {turn}", *_device_cells(device))
+        table.add_row(f"handoff {turn}", *_device_cells(device))
     _print(table)
 
 
@@ -126,8 +126,9 @@ def unlocated(names: tuple[str, ...]) -> str | None:
         return None
     subject = " object ".join(names)
     return (
-        f"The index range of container {names[0]} has a random id, kept in the account's records "
-        f"above; ask the running cloud where container {subject} is."
+        f"The index range of container {names[0]} has a random ID, stored in the account "
+        "records above; use `ringstack why object` on the running cloud to locate "
+        f"objects in container {subject}."
     )
 
 

@@ -33,12 +33,14 @@ class ScrubProgress(NamedTuple):
 
 
 @click.command()
-@click.option("--rate", type=click.IntRange(min=1), default=None, help="MiB/s of each device.")
-@click.option("--wait/--no-wait", default=True, help="Wait until the round is over.")
+@click.option(
+    "--rate", type=click.IntRange(min=1), default=None, help="Read rate per device, in MiB/s."
+)
+@click.option("--wait/--no-wait", default=True, help="Wait for the scrub to finish.")
 @data_option
 @json_option
 def scrub(data: Path, rate: int | None, *, wait: bool, as_json: bool) -> None:
-    """Read every record of every device and verify it; what is bad is repaired from other copies."""
+    """Verify every record on every device, and repair corrupt records from other replicas."""
     results = asyncio.run(_scrub(Installation(data), (rate or 0) * MIB, wait=wait, bar=not as_json))
     damaged = sum(result.status.damaged for result in results)
     if as_json:
@@ -57,7 +59,7 @@ def scrub(data: Path, rate: int | None, *, wait: bool, as_json: bool) -> None:
         total = sum(result.status.log_bytes for result in results) / MIB
         click.echo(f"{len(results)} devices, {total:,.0f} MiB read, {damaged} records not repaired")
     else:
-        click.echo(f"a round has begun on {len(results)} devices")
+        click.echo(f"scrub started on {len(results)} devices")
     if wait and damaged:
         sys.exit(1)
 
@@ -71,7 +73,7 @@ async def _scrub(
         names = {device.id: device.name for device in cluster.epoch.devices}
         targets = [target for target in cluster.targets if target.link.up]
         if not targets:
-            raise Unavailable("Down", "no device answers; `ringstack up` starts the cloud")
+            raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
         before = {target.device: await _status(target) for target in targets}
         head = wire.encode(wire.ScrubCall(rate_bytes_s))
         for target in targets:
@@ -90,7 +92,7 @@ async def _status(target: Target) -> wire.DeviceStatus:
     for status in wire.decode_status(frame.body) if frame.status == wire.OK else []:
         if status.device == target.device:
             return status
-    raise Unavailable("NoAnswer", f"device {target.device} does not answer")
+    raise Unavailable("NoAnswer", f"device {target.device} is unreachable")
 
 
 async def _wait(

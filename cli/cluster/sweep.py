@@ -26,24 +26,24 @@ ANSWER_S = 10.0
 @data_option
 @json_option
 def sweep(data: Path, *, as_json: bool) -> None:
-    """Reclaim old tombstones and drop blobs that nothing names.
+    """Run garbage collection: reclaim old tombstones and delete unreferenced blobs.
 
-    A pass drops what was there, unnamed, before the one before it began. An upload that goes on through two
-    passes is refused at its end, so do not run this again and again.
+    A pass deletes unreferenced blobs that were written before the previous pass began. An
+    upload that spans two passes is rejected, so do not run this command in quick succession.
     """
     reclaimed, swept = asyncio.run(_sweep(Installation(data)))
     if as_json:
         summary = {"tombstones": reclaimed._asdict(), "orphans": swept._asdict()}
         click.echo(json.dumps(summary, indent=2))
     else:
-        away = "" if reclaimed.complete else "; some replicas are away, or ranges are moving"
+        away = "" if reclaimed.complete else "; some replicas are unreachable, or ranges are moving"
         click.echo(f"{reclaimed.names:,} tombstones reclaimed{away}")
         if swept.problem:
-            click.echo(f"pass {swept.generation} is put off: {swept.problem}")
+            click.echo(f"pass {swept.generation} is postponed: {swept.problem}")
         else:
             click.echo(
-                f"pass {swept.generation}: {swept.looked_at:,} old blobs looked at, "
-                f"{swept.dropped:,} dropped"
+                f"pass {swept.generation}: {swept.looked_at:,} old blobs checked, "
+                f"{swept.dropped:,} deleted"
             )
     sys.exit(bool(swept.problem) or not reclaimed.complete)
 
@@ -53,7 +53,7 @@ async def _sweep(installation: Installation) -> tuple[Reclaimed, Swept]:
     try:
         await cluster.wait_up(ANSWER_S)
         if not any(target.link.up for target in cluster.targets):
-            raise Unavailable("Down", "no device answers; `ringstack up` starts the cloud")
+            raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
         pace = Throttle(RATE_BYTES_S)
         reclaimed = await Tombstones(cluster, pace).one_pass()
         return reclaimed, await Orphans(cluster, pace).one_pass()

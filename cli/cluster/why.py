@@ -33,7 +33,7 @@ from store.record import ObjectName
 
 @click.group()
 def why() -> None:
-    """Why something is where it is, and what happens next."""
+    """Explain object placement, server scheduling and request authorization."""
 
 
 @why.command("object")
@@ -43,7 +43,7 @@ def why() -> None:
 @click.argument("container")
 @click.argument("name")
 def of_object(data: Path, *, as_json: bool, account: str | None, container: str, name: str) -> None:
-    """Why object NAME of CONTAINER is where it is."""
+    """Explain the placement of object NAME in CONTAINER."""
     installation = Installation(data)
     where = ObjectName(account or installation.secrets().account, container, name)
     paused = RingStore(installation.ring).throttle().paused
@@ -61,21 +61,21 @@ def of_object(data: Path, *, as_json: bool, account: str | None, container: str,
 @json_option
 @click.argument("server")
 def of_server(data: Path, *, as_json: bool, server: str) -> None:
-    """Why a server, named or by its id, is on its host, or on none."""
+    """Explain the scheduling decision for a server (name or ID)."""
     report = asyncio.run(_explain_server(Installation(data), server))
     if as_json:
         click.echo(json.dumps(report, indent=2))
         return
-    where = f"is on {report['host']}" if report["host"] else "is on no host"
+    where = f"is on {report['host']}" if report["host"] else "has no host"
     click.echo(f"server {report['server_id']} {where}; {report['host_count']} hosts are known")
     fault = report.get("fault") or {}
     if fault.get("message"):
         click.echo(f"fault: {fault['message']}")
     for reason in report["reasons"]:
-        explanation = f"weighs {reason['why']}" if reason["filter"] == "weight" else reason["why"]
+        explanation = f"weight {reason['why']}" if reason["filter"] == "weight" else reason["why"]
         click.echo(f"  {reason['host']:<24} {reason['filter']:<18} {explanation}")
     if not report["reasons"]:
-        click.echo("the scheduler has not been asked about it")
+        click.echo("the scheduler has no record of this server")
 
 
 @why.command("request")
@@ -83,10 +83,16 @@ def of_server(data: Path, *, as_json: bool, server: str) -> None:
 @json_option
 @click.argument("request_id")
 def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
-    """Why a request to this machine was answered as it was; its id is in each answer (x-amz-request-id, X-Trans-Id)."""
+    """Explain the response to a request that this machine handled.
+
+    The request ID is in the x-amz-request-id or X-Trans-Id response header.
+    """
     trace = traced(Installation(data).logs, request_id)
     if trace is None:
-        text = f"no log of this machine knows a request {request_id}; they keep the latest few thousand"
+        text = (
+            f"request {request_id} is not in this machine's logs, which hold only the last "
+            "few thousand requests"
+        )
         raise NotFound("NoSuchRequest", text)
     if as_json:
         click.echo(json.dumps(trace, indent=2))
@@ -96,7 +102,8 @@ def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
         click.echo(f"  {reason}")
     if not trace["said"]:
         click.echo(
-            "  no policy, list or block was asked: what the caller's role allows was enough, or nothing was"
+            "  no policy, ACL or public access block was evaluated: the caller's role "
+            "alone decided the request"
         )
 
 
@@ -128,7 +135,7 @@ async def _id_of(installation: Installation, name: str) -> str:
     if not ids:
         raise NotFound("NoSuchServer", f"there is no server {name}")
     if len(ids) > 1:
-        raise Conflict("SeveralServers", f"these are all called {name}: {', '.join(ids)}")
+        raise Conflict("SeveralServers", f"more than one server is named {name}: {', '.join(ids)}")
     return ids[0]
 
 
@@ -138,7 +145,7 @@ def show(report: dict[str, Any]) -> None:
     if report["exists"]:
         click.echo(f"{where}: {report['size']} bytes, policy {report['policy']}")
     else:
-        click.echo(f"{where}: there is no such object (a name has its place all the same)")
+        click.echo(f"{where}: there is no such object (showing the placement for this name)")
     moving = ", moving" if report["joint"] else ""
     click.echo(
         f"register: partition {register['partition']} of epoch {report['epoch']}, "
@@ -146,7 +153,7 @@ def show(report: dict[str, Any]) -> None:
     )
     _show_copies(register)
     if report["inline"]:
-        click.echo("body: in the register itself")
+        click.echo("body: inline in the register")
     for blob in report["blobs"]:
         click.echo(f"blob {blob['blob']}: {blob['length']} bytes, partition {blob['partition']}")
         _show_copies(blob)

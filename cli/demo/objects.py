@@ -63,7 +63,7 @@ FILE_BYTES_MAX = 64_000_000
 @click.option(
     "--tree",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory to store; default: Python's own library on this machine.",
+    help="Directory to upload. [default: the Python standard library]",
 )
 @click.option("--object-port", type=click.IntRange(1, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(1, 65535), default=5000, show_default=True)
@@ -78,16 +78,19 @@ def demo(
     remain: bool,
     part: str | None,
 ) -> None:
-    """Store a directory, kill a storage node, read everything back.
+    """Upload a directory, kill a storage node, and read all data back.
 
-    With STACK: two web servers from one template, made, changed and removed.
+    With STACK: create, update and delete two web servers from one template.
     """
     installation = Installation(data)
     supervisor = ensure_running(installation, object_port, api_port, detach=not remain)
     try:
         if part == "stack":
             if not guests_run(installation):
-                raise Refused("NoServers", "this demo needs servers, and this cloud runs none")
+                raise Refused(
+                    "NoServers",
+                    "this demo requires the compute service, which this cloud does not run",
+                )
             asyncio.run(show_stack(installation))
         else:
             asyncio.run(show(installation, near_variables(installation), tree or default_tree()))
@@ -99,7 +102,7 @@ def demo(
             supervisor.wait()
         raise
     if remain and supervisor is not None:
-        click.echo(f"See it in a browser: {link_to_console(installation)}")
+        click.echo(f"Open the web console: {link_to_console(installation)}")
         sys.exit(stay(supervisor))
 
 
@@ -146,7 +149,7 @@ def guests_run(installation: Installation) -> bool:
         return False
     from cli.cloud.default_resources import seed_quietly
 
-    click.echo("Servers need an image, networks and flavors: made once, in some seconds")
+    click.echo("Creating the default image, networks and flavors (first run only, a few seconds)")
     click.echo(f"  {seed_quietly(installation)}")
     return True
 
@@ -161,10 +164,10 @@ def show_guests(installation: Installation, *, stay: bool) -> None:
         asyncio.run(show_server(installation, Path("screen.png").absolute()))
     except RingstackError as error:
         command = command_line_for(installation)
-        click.echo(f"  failed: {error.message}\n  why: {command('logs compute')}")
+        click.echo(f"  failed: {error.message}\n  logs: {command('logs compute')}")
         if not stay:
             raise
-        click.echo("The rest of the cloud runs.")
+        click.echo("The other services are running.")
 
 
 def default_tree() -> Path:
@@ -328,6 +331,6 @@ def summary(items: list[Item], tally: Tally, different: list[str]) -> None:
             f"  {verb}  {len(items)} files in {seconds:.1f} s: "
             f"{len(items) / seconds:.0f} files/s, {total / seconds / 1e6:.0f} MB/s"
         )
-    click.echo(f"  killed    {tally.killed} half-way; {tally.retries} requests were sent again")
-    verdict = "every byte is the same" if not different else f"{len(different)} files differ"
-    click.echo(f"  result    {verdict}; look with: aws s3 ls s3://{BUCKET}\n")
+    click.echo(f"  killed    {tally.killed} halfway; {tally.retries} requests were retried")
+    verdict = "all data matches" if not different else f"{len(different)} files differ"
+    click.echo(f"  result    {verdict}; list the files with: aws s3 ls s3://{BUCKET}\n")

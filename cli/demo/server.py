@@ -71,21 +71,21 @@ class Demo:
 
     async def run(self, picture: Path) -> None:
         """Run all steps of the server demo."""
-        with step("host of servers is up"):
+        with step("compute host is up"):
             host = self._installation.config().node
-            await until(lambda: self._cloud.host_is_up(host), "the host's start", STEP_S)
-        with step("key pair made, server asked for"):
+            await until(lambda: self._cloud.host_is_up(host), "compute host startup", STEP_S)
+        with step("key pair created, server requested"):
             server = await self._create()
         with step("server is ACTIVE (nothing was copied)"):
-            await until(lambda: self._active(server["id"]), "the boot", STEP_S)
-        with step("guest has booted to its log-in prompt"):
-            await until(lambda: self._prompt(server["id"]), "the guest's boot", READY_S)
-        with step("floating IP answers SSH"):
+            await until(lambda: self._active(server["id"]), "server boot", STEP_S)
+        with step("guest has booted to its login prompt"):
+            await until(lambda: self._prompt(server["id"]), "guest boot", READY_S)
+        with step("floating IP accepts SSH connections"):
             await self._float(server["id"])
             await until(self._answers, "SSH", STEP_S)
         with step("volume attached"):
             volume_id = await self._attach(server["id"])
-            disk = await until(self._disk, "the guest's disk", STEP_S)
+            disk = await until(self._disk, "guest disk detection", STEP_S)
         with step("volume formatted and mounted by the guest"):
             await self._ssh(f"mkfs.ext4 -q /dev/{disk} && mount /dev/{disk} /mnt")
             await self._ssh("echo ringstack > /mnt/greeting && sync && cat /mnt/greeting")
@@ -120,7 +120,10 @@ class Demo:
     async def _active(self, server_id: str) -> bool | None:
         server = (await self._cloud.call("GET", f"{COMPUTE}/servers/{server_id}"))["server"]
         if server["status"] == "ERROR":
-            raise Refused("Server", str(server.get("fault", {}).get("message", "it is in error")))
+            raise Refused(
+                "Server",
+                str(server.get("fault", {}).get("message", "the resource is in an error state")),
+            )
         return True if server["status"] == "ACTIVE" else None
 
     async def _prompt(self, server_id: str) -> bool | None:
@@ -157,7 +160,7 @@ class Demo:
                 output, error_output = await process.communicate()
         except TimeoutError:
             process.kill()
-            raise Unavailable("Ssh", f"the guest does not finish `{command}`") from None
+            raise Unavailable("Ssh", f"`{command}` timed out in the guest") from None
         if process.returncode:
             reason = failure_reason(process.returncode, error_output.decode(errors="replace"))
             raise Unavailable("Ssh", f"`{command}` failed over SSH to {self._address}: {reason}")
@@ -181,7 +184,7 @@ class Demo:
             ]
             return True if current_status == status else None
 
-        await until(lambda: is_("available"), "a new volume", STEP_S)
+        await until(lambda: is_("available"), "volume creation", STEP_S)
         attachments = f"{COMPUTE}/servers/{server_id}/os-volume_attachments"
         body = {"volumeAttachment": {"volumeId": volume_id}}
         await self._cloud.call("POST", attachments, body)
@@ -205,7 +208,7 @@ class Demo:
             status = (await self._cloud.call("GET", path))["snapshot"]["status"]
             return True if status == "available" else None
 
-        await until(done, "the snapshot", STEP_S)
+        await until(done, "snapshot creation", STEP_S)
 
     async def _save_screen(self, server_id: str, picture: Path) -> None:
         """Fetch a screenshot from the host's agent and save it."""
@@ -227,4 +230,4 @@ class Demo:
                     return None
                 return None
 
-            await until(gone, f"the removal of {path}", STEP_S)
+            await until(gone, f"deletion of {path}", STEP_S)

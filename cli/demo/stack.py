@@ -140,15 +140,15 @@ class StackDemo:
         stack_template = template()
         needs = ResolvedTemplate(StackDefinition(stack_template), FACTS).needs
         click.echo(
-            f"\nTwo web servers from one template: {len(needs)} resources, and what each needs"
+            f"\nTwo web servers from one template: {len(needs)} resources and their dependencies"
         )
         for line in drawing(needs):
             click.echo(f"  {line}")
-        with step("made, and both guests say that they are done"):
+        with step("stack created, both guests signaled success"):
             body = {"stack_name": self._name, "template": stack_template}
             response = await self._cloud.call("POST", self._stacks, body)
             self._path = f"{self._stacks}/{self._name}/{response['stack']['id']}"
-            stack = await until(lambda: self._done("CREATE"), "the stack", 2 * READY_S)
+            stack = await until(lambda: self._done("CREATE"), "stack creation", 2 * READY_S)
         for output in stack["outputs"]:
             with step(f"http://{output['output_value']}/ answers"):
                 await self._page(output["output_value"])
@@ -160,11 +160,12 @@ class StackDemo:
             if changed_resources
         }
         click.echo(
-            f"  larger disks would mean: {', '.join(f'{n} {how}' for how, n in names.items())}"
+            "  update preview for larger disks: "
+            f"{', '.join((f'{n} {how}' for how, n in names.items()))}"
         )
-        with step("disks grown while the servers run"):
+        with step("volumes extended while the servers run"):
             await self._cloud.call("PUT", self._path, change)
-            await until(lambda: self._done("UPDATE"), "the change", STEP_S)
+            await until(lambda: self._done("UPDATE"), "stack update", STEP_S)
 
     async def _done(self, action: str) -> dict[str, Any] | None:
         """Return the stack once `action` is complete, or raise Refused if it failed."""
@@ -194,6 +195,6 @@ class StackDemo:
             except NotFound:
                 return True
 
-        with step("removed, with everything in it"):
+        with step("stack and all its resources deleted"):
             await self._cloud.call("DELETE", self._path)
-            await until(gone, "the removal", 2 * STEP_S)
+            await until(gone, "stack deletion", 2 * STEP_S)

@@ -102,7 +102,7 @@ class Checker:
                 frame = await answer(target.link, wire.GENERATION, target.device, b"")
                 body = await call_for_body(target.link, wire.STATUS, target.device, b"")
             except Unavailable:
-                self.report.find("away", f"{name} does not answer")
+                self.report.find("away", f"{name} is unreachable")
                 continue
             self._targets[target.device] = target
             state = wire.decode_generation(frame.head)
@@ -110,23 +110,23 @@ class Checker:
             swept = state.number - state.whole
             self._swept = max(self._swept, swept)
             if frame.epoch != epoch:
-                self.report.notes.append(f"{name} obeys ring epoch {frame.epoch}, not {epoch}")
+                self.report.notes.append(f"{name} uses ring epoch {frame.epoch}, not {epoch}")
             for status in wire.decode_status(body):
                 if status.device == target.device:
                     self._judge_status(name, status)
         self.report.looked["devices"] = len(self._targets)
         if self._placement.epoch.joint:
-            self.report.notes.append(f"the ring is changing: epoch {epoch} is a joint one")
+            self.report.notes.append(f"a rebalance is in progress: epoch {epoch} is a joint epoch")
 
     def _judge_status(self, name: str, status: wire.DeviceStatus) -> None:
         if not (self._down or status.writable):
-            self.report.find("read-only", f"{name} takes no writes")
+            self.report.find("read-only", f"{name} rejects writes")
         if status.doubt:
             self.report.find(
-                "away", f"{name} may have lost records, and learns them again from the others"
+                "away", f"{name} may have lost records and is recovering them from other replicas"
             )
         if status.damaged:
-            self.report.find("bad", f"{name}: {status.damaged} records that do not verify")
+            self.report.find("bad", f"{name}: {status.damaged} corrupt records")
 
     # -- Ranges -----------------------------------------------------------------------------------
 
@@ -253,7 +253,7 @@ class Checker:
     async def _list_replica(self, target: Target, range_id: bytes) -> ReplicaListing:
         """Return a replica's listing with matching statistics, or raise Unavailable."""
         if target.device not in self._targets:
-            raise Unavailable("Away", "it does not answer")
+            raise Unavailable("Away", "the device is unreachable")
         for _ in range(TRIES):
             before = await self._stats(target, range_id)
             listed = [row async for row in self._rows(target, range_id)] if before.held else []
@@ -468,7 +468,9 @@ class Checker:
             else:
                 young += 1
         if young:
-            self.report.notes.append(f"{young} blobs are not named yet, or wait for the next sweep")
+            self.report.notes.append(
+                f"{young} blobs are not referenced yet, or await the next sweep"
+            )
 
     # -- Deep verification ------------------------------------------------------------------------
 

@@ -36,14 +36,16 @@ MIB = 1024 * 1024
 
 
 @click.command()
-@click.option("--deep", is_flag=True, help="Read and verify every byte too.")
+@click.option("--deep", is_flag=True, help="Also read and verify all data.")
 @click.option(
-    "--rebuild", metavar="DEVICE", help="Build a device's index from its log (cloud down)."
+    "--rebuild",
+    metavar="DEVICE",
+    help="Rebuild a device's index from its log. The cloud must be stopped.",
 )
 @data_option
 @json_option
 def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
-    """Prove that every object is there in full; say what is not. Changes nothing, but for --rebuild."""
+    """Check that every object is complete. Read-only, except with --rebuild."""
     installation = Installation(data)
     began = time.monotonic()
     report = Report()
@@ -51,7 +53,7 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
     with _progress(quiet=as_json) as report_progress:
         if rebuild is not None:
             read = offline.rebuild(installation, rebuild, report)
-            report.notes.append(f"the index of {rebuild} was built from {read:,} records")
+            report.notes.append(f"the index of {rebuild} was rebuilt from {read:,} records")
         elif running:
             report = asyncio.run(_online(installation, report_progress, deep=deep))
         else:
@@ -70,7 +72,7 @@ async def _online(installation: Installation, report_progress: Tell, *, deep: bo
     try:
         await cluster.wait_up(ANSWER_S)
         if not any(target.link.up for target in cluster.targets):
-            raise Unavailable("Down", "no device answers, although the cloud is up")
+            raise Unavailable("Down", "no device is reachable, although the cloud is running")
         return await Checker(cluster, report_progress, deep=deep).run()
     finally:
         cluster.close()
@@ -87,7 +89,7 @@ async def _offline(
         devices.verify(deep=deep)
         if len(devices.here) < len(epoch.devices):
             report.looked["devices"] = len(devices.devices)
-            text = "devices of other machines were not looked at; with the cloud up, all are"
+            text = "devices on other nodes were not checked; start the cloud to check all devices"
             report.notes.append(text)
             return
         key = installation.secrets().cluster_key
@@ -136,7 +138,7 @@ def _show(report: Report, seconds: float) -> None:
         table = Table(box=None, pad_edge=False)
         table.add_column("found", justify="right")
         table.add_column("kind")
-        table.add_column("what it is")
+        table.add_column("description")
         for kind, count in sorted(report.counts.items()):
             table.add_row(f"{count:,}", kind, KINDS[kind])
         console.print(table)

@@ -8,17 +8,17 @@ from typing import NamedTuple
 TEXTS_MAX = 200  # Findings of each kind that are kept and shown.
 
 KINDS = {
-    "away": "a device does not answer, or cannot be read",
-    "read-only": "a device takes no writes",
+    "away": "a device is unreachable or unreadable",
+    "read-only": "a device rejects writes",
     "log": "a log or an index is damaged",
-    "count": "a table or statistic is not what is counted",
+    "count": "a table or statistic differs from the actual count",
     "minority": "a register's newest version is not on a majority",
     "behind": "a replica lacks the newest version of registers",
-    "stray": "a device holds registers that are not its own",
-    "bad": "bytes that do not verify",
-    "lost": "a blob cannot be put together from what there is",
-    "incomplete": "a blob lacks pieces",
-    "orphan": "a blob that nothing names, older than the sweep leaves them",
+    "stray": "a device holds misplaced registers",
+    "bad": "data fails verification",
+    "lost": "a blob cannot be reconstructed from its remaining pieces",
+    "incomplete": "a blob is missing pieces",
+    "orphan": "an unreferenced blob is overdue for garbage collection",
 }
 
 

@@ -98,7 +98,10 @@ class Offline:
         scratch = self.scratch / f"d{ring_device.id}"
         device, _ = _open_on_index_copy(path, scratch, identity, self._report)
         if device is None:
-            text = f"{ring_device.name}: the index is not trusted; it is built from the log at the next start"
+            text = (
+                f"{ring_device.name}: the index is not trusted; it will be rebuilt from the "
+                "log at the next start"
+            )
             self._report.notes.append(text)
             device = Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(scratch), identity)
         _report_lost(device, self._report)
@@ -196,7 +199,11 @@ def _report_lost(device: Device, report: Report) -> None:
     for lost_range in device.lost:
         where = f"{device.identity.name}: segment {lost_range.segment}, byte {lost_range.offset}"
         report.find(
-            "log", f"{where}: {lost_range.length} bytes are lost, and registers are learned again"
+            "log",
+            (
+                f"{where}: {lost_range.length} bytes are lost; registers will be recovered "
+                "from other replicas"
+            ),
         )
 
 

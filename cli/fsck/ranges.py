@@ -46,8 +46,11 @@ def miscounted(device: str, range_id: bytes, listing: ReplicaListing) -> list[Fi
     return [
         Finding(
             "count",
-            f"{device}: statistics of range {range_id.hex()} say {reported[0]} registers, {reported[1]} live; "
-            f"there are {len(listing.ballots)}, {listing.live}",
+            (
+                f"{device}: statistics of range {range_id.hex()} report {reported[0]} "
+                f"registers, {reported[1]} live; the actual counts are "
+                f"{len(listing.ballots)}, {listing.live}"
+            ),
         )
     ]
 

@@ -86,7 +86,7 @@ def image() -> Path:
     """
     if package_names := missing():
         raise Refused(
-            "NoTools", f"the guest is made with: apt-get install {' '.join(package_names)}"
+            "NoTools", f"to build the guest image, run: apt-get install {' '.join(package_names)}"
         )
     cache = CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)

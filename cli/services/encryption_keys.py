@@ -39,23 +39,26 @@ class Row(NamedTuple):
 
 @click.group()
 def key() -> None:
-    """Master keys of encrypted objects."""
+    """Manage master keys for object encryption (SSE-S3 and SSE-KMS)."""
 
 
 @key.command()
 @data_option
 @click.argument("name")
 def create(data: Path, name: str) -> None:
-    """Make a key that requests and buckets can name: aws:kms with this key id."""
+    """Create a named key that requests and buckets can use as an aws:kms key ID."""
     _with_stored_keys(data, lambda keys: keys.create(name))
-    click.echo(f"key {name} can be used now")
+    click.echo(f"key {name} is ready to use")
 
 
 @key.command()
 @data_option
 @click.argument("name", default=DEFAULT)
 def rotate(data: Path, name: str) -> None:
-    """Make a new version, which seals from now on; old objects stay readable. Without a name: the cloud's own key."""
+    """Rotate key NAME, or the default master key if NAME is omitted.
+
+    New objects use the new key version. Existing objects stay readable.
+    """
     if name != DEFAULT:
         rotated_key = _with_stored_keys(data, lambda keys: keys.rotate(name))
         click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
@@ -65,14 +68,16 @@ def rotate(data: Path, name: str) -> None:
     # Raises if the cloud has never started and so has no key.
     FileMasters(installation.object_keys).current()
     number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
-    click.echo(f"version {number} of the cloud's own key seals now; none is removed")
+    click.echo(
+        f"version {number} of the default master key is now active; older versions are retained"
+    )
 
 
 @key.command()
 @data_option
 @click.argument("name")
 def disable(data: Path, name: str) -> None:
-    """Let nobody use a key: objects under it can be neither written nor read, within seconds."""
+    """Disable a key. Within seconds, objects that use the key can no longer be read or written."""
     _with_stored_keys(data, lambda keys: keys.enable(name, enabled=False))
     click.echo(f"key {name} is disabled")
 
@@ -81,7 +86,7 @@ def disable(data: Path, name: str) -> None:
 @data_option
 @click.argument("name")
 def enable(data: Path, name: str) -> None:
-    """Let a disabled key be used again."""
+    """Enable a disabled key."""
     _with_stored_keys(data, lambda keys: keys.enable(name, enabled=True))
     click.echo(f"key {name} is enabled")
 
@@ -90,7 +95,7 @@ def enable(data: Path, name: str) -> None:
 @data_option
 @json_option
 def show(data: Path, *, as_json: bool) -> None:
-    """Which keys there are."""
+    """List the master keys."""
     rows = [*_default_key_rows(Installation(data)), *_with_stored_keys(data, _named_key_rows)]
     if as_json:
         click.echo(json.dumps([row._asdict() for row in rows], indent=2))

@@ -55,14 +55,14 @@ class Source(NamedTuple):
 
 @click.group()
 def image() -> None:
-    """Images of the cloud."""
+    """Manage images."""
 
 
 @image.command("import")
 @credentials_option
 @json_option
 @click.argument("source")
-@click.option("--name", help="Name of the image; by default from the file or the product.")
+@click.option("--name", help="Image name. [default: the file or product name]")
 @click.option(
     "--visibility",
     type=click.Choice(["public", "community", "shared", "private"]),
@@ -70,7 +70,7 @@ def image() -> None:
     show_default=True,
 )
 @click.option("--property", "properties", multiple=True, metavar="NAME=VALUE")
-@click.option("--product", metavar="PATTERN", help="Of a Simple Streams index, which product.")
+@click.option("--product", metavar="PATTERN", help="Product to import from a Simple Streams index.")
 def import_(
     data: Path,
     source: str,
@@ -81,9 +81,10 @@ def import_(
     properties: tuple[str, ...],
     product: str | None,
 ) -> None:
-    """Make an image of SOURCE: a file, a URL, or a Simple Streams index (….json).
+    """Create an image from SOURCE: a file, a URL, or a Simple Streams index (….json).
 
-    The disk's format is found out; a format other than raw gets the form that volumes begin from at once.
+    The disk format is detected automatically. Formats other than raw are converted immediately,
+    so that volumes can be created from the image.
     """
     attributes = {"visibility": visibility, **dict(map(pair, properties))}
     installation = Installation(data)
@@ -160,7 +161,7 @@ def streamed(url: str, product: str | None, directory: Path, console: Console) -
     matches = [disk for products in lists for disk in disks(products, product or "*")]
     if len(matches) != 1:
         listing = "\n".join(f"  {disk.product}  {disk.title}" for disk in matches[:40])
-        problem = "no product fits" if not matches else "choose one with --product"
+        problem = "no product matches" if not matches else "choose one with --product"
         raise Refused("Product", f"{problem}{':' if listing else ''}\n{listing}".rstrip())
     disk = matches[0]
     path = directory / "disk"
@@ -172,9 +173,9 @@ def streamed(url: str, product: str | None, directory: Path, console: Console) -
 def check(disk: Disk, path: Path, digest: str) -> None:
     """Raise Refused if a download differs from its published hash or size."""
     if disk.sha256 and digest != disk.sha256:
-        raise Refused("BadHash", f"{disk.path} does not hash to what the index says")
+        raise Refused("BadHash", f"{disk.path} does not match the checksum in the index")
     if disk.size and path.stat().st_size != disk.size:
-        raise Refused("BadSize", f"{disk.path} is not as long as the index says")
+        raise Refused("BadSize", f"{disk.path} does not match the size in the index")
 
 
 def read(url: str) -> bytes:
@@ -206,7 +207,7 @@ def fetch(url: str, path: Path, console: Console) -> str:
                 target.write(piece)
                 advance(len(piece))
     if total is not None and path.stat().st_size != total:
-        raise Unavailable("Truncated", f"{url} ended too early")
+        raise Unavailable("Truncated", f"the download of {url} is incomplete")
     return digest.hexdigest()
 
 
@@ -216,7 +217,7 @@ def format_of(path: Path) -> str:
     name = "raw" if finding.format in RAW else finding.format
     reason = rejection_reason(name, "bare", finding)
     if reason is not None:
-        raise Refused("Hostile", f"{path.name} is refused: {reason}")
+        raise Refused("Hostile", f"{path.name} was rejected: {reason}")
     return name
 
 
@@ -286,7 +287,9 @@ class Cloud:
                 response = connection.getresponse()
                 raw = response.read()
             except (OSError, http.client.HTTPException) as error:
-                raise Unavailable("Broken", f"the upload broke off: {describe(error)}") from None
+                raise Unavailable(
+                    "Broken", f"the upload was interrupted: {describe(error)}"
+                ) from None
         connection.close()
         if response.status != 204:
             answered(Reply(response.status, {}, raw))
@@ -300,7 +303,8 @@ class Cloud:
         path = f"/v2/images/{image_id}/actions/boot-form"
         if not shutil.which("qemu-img"):
             console.print(
-                "no qemu-img here: `apt-get install qemu-utils`, then volumes can begin from it"
+                "qemu-img is missing: run `apt-get install qemu-utils` to create volumes "
+                "from this image"
             )
             return
         console.print("converting", highlight=False)
@@ -309,7 +313,7 @@ class Cloud:
             state = answered(await self._call(token, "POST", path))["boot_form"]
             await asyncio.sleep(LOOK_S if state == "wanted" else 0)
         if state != "ready":
-            console.print("it cannot be converted: volumes cannot begin from it")
+            console.print("the image cannot be converted, so volumes cannot be created from it")
 
 
 def answered(reply: Reply) -> dict[str, Any]:
@@ -318,4 +322,4 @@ def answered(reply: Reply) -> dict[str, Any]:
     if reply.status < 300:
         return body
     kind = Conflict if reply.status == 409 else Refused
-    raise kind("Image", str(body.get("message", f"the image service answers {reply.status}")))
+    raise kind("Image", str(body.get("message", f"the image service returned HTTP {reply.status}")))

@@ -26,13 +26,13 @@ SHOWN_MAX = 50  # Findings shown per node.
 
 @click.group()
 def meter() -> None:
-    """What is measured, and whether anybody has changed it since."""
+    """Show the metering configuration and verify signed samples."""
 
 
 @meter.command()
 @data_option
 def config(data: Path) -> None:
-    """Print what holds, as DATA/policy/metering.yaml would say it."""
+    """Show the effective metering configuration, in the format of DATA/policy/metering.yaml."""
     path = Installation(data).policy / FILE
     settings = load(path)
     click.echo(f"# {path}" if path.exists() else f"# the defaults: there is no {path}")
@@ -41,26 +41,30 @@ def config(data: Path) -> None:
 
 @meter.command()
 @data_option
-@click.option("--node", help="Its name. [default: all]")
+@click.option("--node", help="Node name. [default: all]")
 @click.option(
-    "--since", metavar="TIME", help="An instant, or `-7 days`. [default: all that is kept]"
+    "--since",
+    metavar="TIME",
+    help="A timestamp, or an offset such as `-7 days`. [default: all retained samples]",
 )
 def verify(data: Path, *, node: str | None, since: str | None) -> None:
-    """Check that what nodes have measured is what they have signed, all of it and in order."""
+    """Verify that each node's samples are complete, in order and match their signatures."""
     installation = Installation(data)
     try:
         since_us = 0 if since is None else instant_ns(since, RealEnv().wall_us() * 1000) // 1000
     except ValueError:
-        raise Refused("BadTime", f"{since!r} is no time: 2026-12-01 is one") from None
+        raise Refused(
+            "BadTime", f"{since!r} is not a valid time: use a value such as 2026-12-01"
+        ) from None
     # Read this first, so that batches sent during the check are not reported as missing.
     last_taken_at = last_taken(installation.data / DIRECTORY / METERS)
     results = query_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if not results and node is not None:
-        raise NotFound("NoBatches", f"there is nothing that {node} has measured")
+        raise NotFound("NoBatches", f"there are no samples from node {node}")
     if not results:
-        click.echo("Nothing is signed yet: no host of this cloud has measured a server.")
+        click.echo("No signed samples yet: no host has metered a server.")
     local_node = installation.config().node
     is_good = True
     for host, (chain, chain_findings) in results.items():
@@ -88,7 +92,7 @@ async def _verified(
 
 def _print_host_result(host: str, chain: Chain, findings: list[Finding]) -> None:
     until = "" if chain.last is None else f" until {instant_text(chain.last.taken_us)}"
-    state = f"{len(findings)} faults" if findings else "whole"
+    state = f"{len(findings)} problems" if findings else "whole"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
     for finding in findings[:SHOWN_MAX]:
         click.echo(f"  {finding}")

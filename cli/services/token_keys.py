@@ -16,7 +16,7 @@ from core.real import RealEnv
 
 @click.group()
 def keys() -> None:
-    """Keys that seal tokens."""
+    """List and rotate token encryption keys."""
 
 
 @keys.command()
@@ -26,17 +26,18 @@ def keys() -> None:
     type=click.IntRange(3, 100),
     default=keyring.KEPT,
     show_default=True,
-    help="Keys to keep, the staged one included.",
+    help="Number of keys to retain, including the staged key.",
 )
 def rotate(data: Path, *, keep: int) -> None:
-    """Make the staged key the primary one, stage a new one, drop the oldest.
+    """Promote the staged key to primary, stage a new key, and delete the oldest.
 
-    Running services notice within seconds, on all nodes. Tokens sealed by a key that is still kept go on counting.
+    Running services on all nodes load the change within seconds. Tokens encrypted with a
+    retained key stay valid.
     """
     installation = Installation(data)
     require_primary_for_keys(installation)
     primary = keyring.rotate(installation.keys, RealEnv(), keep)
-    click.echo(f"key {primary} seals tokens now; {len(rows(installation))} keys are kept")
+    click.echo(f"key {primary} now encrypts tokens; {len(rows(installation))} keys are retained")
 
 
 def require_primary_for_keys(installation: Installation) -> None:
@@ -55,7 +56,7 @@ def require_primary_for_keys(installation: Installation) -> None:
 @data_option
 @json_option
 def show(data: Path, *, as_json: bool) -> None:
-    """Which keys there are, and what each does."""
+    """List the token keys and their roles."""
     key_rows = rows(Installation(data))
     if as_json:
         click.echo(json.dumps(key_rows, indent=2))

@@ -36,14 +36,14 @@ FORMULAS = ("=", "+", "-", "@", "\t", "\r")
 
 @click.command()
 @credentials_option
-@click.option("--month", metavar="YYYY-MM", help="[default: this one, until now]")
-@click.option("--project", help="Its name or id. [default: all]")
-@click.option("--csv", "as_csv", is_flag=True, help="Every item, as CSV.")
-@click.option("--focus", is_flag=True, help="The same in the columns of FOCUS 1.0.")
+@click.option("--month", metavar="YYYY-MM", help="[default: the current month to date]")
+@click.option("--project", help="Project name or ID. [default: all]")
+@click.option("--csv", "as_csv", is_flag=True, help="Print every line item as CSV.")
+@click.option("--focus", is_flag=True, help="Print every line item as FOCUS 1.0 CSV.")
 def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, focus: bool) -> None:
-    """Who had what, from when to when, and what it cost (prices: DATA/policy/prices.yaml)."""
+    """Report resource usage and cost by project (prices: DATA/policy/prices.yaml)."""
     if as_csv and focus:
-        raise click.UsageError("--csv and --focus are two forms of the same: choose one")
+        raise click.UsageError("--csv and --focus are mutually exclusive")
     installation = Installation(data)
     start, end = month_of(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
     report = asyncio.run(_fetch_usage(installation, start, end, project))
@@ -70,7 +70,9 @@ def month_of(written: str) -> tuple[dt.datetime, dt.datetime]:
         start = dt.datetime.strptime(written, "%Y-%m").replace(tzinfo=dt.UTC)
         return start, (start + dt.timedelta(days=31)).replace(day=1)
     except (ValueError, OverflowError):
-        raise Refused("BadMonth", f"{written!r} is no month: 2026-12 is one") from None
+        raise Refused(
+            "BadMonth", f"{written!r} is not a valid month: use a value such as 2026-12"
+        ) from None
 
 
 async def _fetch_usage(
@@ -89,7 +91,7 @@ async def _fetch_usage(
         ]
         if len(same) > 1:
             raise Refused(
-                "TwoProjects", f"several projects are called {project}: name one by its id"
+                "TwoProjects", f"more than one project is named {project}: use the project ID"
             )
         if not same and not (
             len(project) == 32 and project.isalnum()

@@ -78,16 +78,21 @@ class Attached(msgspec.Struct):
 
 @click.group()
 def volume() -> None:
-    """Volumes on this machine: a local block device, or an address for NBD tools."""
+    """Attach volumes to this machine as block devices, or export them over NBD."""
 
 
-read_only_option = click.option("--read-only", is_flag=True, help="Nothing can be written.")
+read_only_option = click.option("--read-only", is_flag=True, help="Reject writes.")
 at_option = click.option(
     "--at",
     metavar="TIME",
-    help="As it was then (2026-01-31T12:00:00, or -90s): read-only, inside the volume's retention window.",
+    help=(
+        "Read-only view at a point in time (2026-01-31T12:00:00, or -90s) within the "
+        "volume's retention window."
+    ),
 )
-snapshot_option = click.option("--snapshot", metavar="ID", help="A snapshot of it, read-only.")
+snapshot_option = click.option(
+    "--snapshot", metavar="ID", help="Use this snapshot of the volume, read-only."
+)
 
 
 @volume.command()
@@ -97,7 +102,9 @@ snapshot_option = click.option("--snapshot", metavar="ID", help="A snapshot of i
 @read_only_option
 @snapshot_option
 @at_option
-@click.option("--tls", is_flag=True, help="The address over the network, and a file with its key.")
+@click.option(
+    "--tls", is_flag=True, help="Print a network address that uses TLS, and create its key file."
+)
 def export(
     data: Path,
     name: str,
@@ -108,7 +115,7 @@ def export(
     at: str | None,
     tls: bool,
 ) -> None:
-    """Serve volume NAME (or its id) and print the NBD address, for qemu-img, nbdcopy and the like."""
+    """Export volume NAME (or ID) and print its NBD address, for qemu-img or nbdcopy."""
     installation = Installation(data)
     attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
     uri = tls_uri_of(installation, attachment) if tls else uri_of(attachment)
@@ -125,7 +132,7 @@ def export(
 def attach(
     data: Path, name: str, *, as_json: bool, read_only: bool, snapshot: str | None, at: str | None
 ) -> None:
-    """Make volume NAME (or its id) a block device of this machine and print the device."""
+    """Attach volume NAME (or ID) to this machine and print the block device path."""
     installation = Installation(data)
     check_root()
     check_tools()
@@ -148,7 +155,7 @@ def attach(
 @data_option
 @click.argument("name")
 def detach(data: Path, name: str) -> None:
-    """End what `attach` or `export` began. A mounted device is refused."""
+    """Detach a volume after `attach` or `export`. Fails if the device is mounted."""
     installation = Installation(data)
     matches = [
         attachment
@@ -156,9 +163,13 @@ def detach(data: Path, name: str) -> None:
         if name in {attachment.name, attachment.volume_id, attachment.attachment_id}
     ]
     if not matches:
-        raise NotFound("NotAttached", f"{name} is not attached to this machine by this command")
+        raise NotFound(
+            "NotAttached", f"{name} was not attached to this machine with `ringstack volume`"
+        )
     if len({attachment.volume_id for attachment in matches}) > 1:
-        raise Conflict("ManyVolumes", f"several volumes were attached as {name}: use an id")
+        raise Conflict(
+            "ManyVolumes", f"more than one volume was attached as {name}: use the volume ID"
+        )
     for attachment in matches:
         for device in devices_of(installation, attachment):
             if where := mounted(device):
@@ -171,7 +182,7 @@ def detach(data: Path, name: str) -> None:
 @data_option
 @json_option
 def exports(data: Path, *, as_json: bool) -> None:
-    """What this machine's block daemon serves."""
+    """List the exports of this machine's block daemon."""
     rows = run(Installation(data), lambda api: api.daemon.rows())
     if as_json:
         click.echo(json.dumps([msgspec.to_builtins(row) for row in rows]))
@@ -179,7 +190,8 @@ def exports(data: Path, *, as_json: bool) -> None:
     for row in rows:
         mode = "read-only" if row.read_only else "read-write"
         click.echo(
-            f"{row.name}  {format_bytes(row.size):>9}  {mode:<10} {row.clients} clients  volume {row.volume_id}"
+            f"{row.name}  {format_bytes(row.size):>9}  {mode:<10} {row.clients} clients"
+            f"  volume {row.volume_id}"
         )
 
 
@@ -232,7 +244,9 @@ class Cloud:
         if not rows:
             raise NotFound("NoSuchVolume", f"there is no volume {name}")
         if len(rows) > 1:
-            raise Conflict("ManyVolumes", f"{len(rows)} volumes are called {name}: use an id")
+            raise Conflict(
+                "ManyVolumes", f"{len(rows)} volumes are named {name}: use the volume ID"
+            )
         return dict(rows[0])
 
     async def create(self, name: str, size: int) -> None:
@@ -336,7 +350,7 @@ def good(reply: Reply) -> Any:
         return body
     fault: Any = next(iter(body.values()), {}) if isinstance(body, dict) else {}
     message = fault.get("message") if isinstance(fault, dict) else None
-    text = str(message or f"the Block Storage API answers {reply.status}")
+    text = str(message or f"the Block Storage API returned HTTP {reply.status}")
     if reply.status >= 500:
         raise Unavailable("BlockStorage", text)
     raise Refused("BlockStorage", text)
@@ -401,7 +415,10 @@ def connect(
         raise
     if len(attachment.socket.encode()) > SOCKET_BYTES_MAX:
         click.echo(
-            f"{attachment.socket} is too long a name for most tools: use --tls, or a cloud in a shorter directory",
+            (
+                f"the socket path {attachment.socket} is too long for most tools: use --tls, "
+                "or a shorter data directory"
+            ),
             err=True,
         )
     return attachment
@@ -454,7 +471,10 @@ def time_of(text: str, now: Callable[[], float] = time.time) -> int:
             return int((now() - float(text[1:-1]) * units[text[-1]]) * 1e6)
         moment = datetime.fromisoformat(text)
     except ValueError:
-        raise Refused("BadTime", f"{text} is no time: write 2026-01-31T12:00:00 or -90s") from None
+        raise Refused(
+            "BadTime",
+            f"{text} is not a valid time: use a value such as 2026-01-31T12:00:00 or -90s",
+        ) from None
     return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1e6)
 
 
@@ -499,7 +519,8 @@ def check_root() -> None:
     """Raise Refused unless running as root, which block devices require."""
     if os.geteuid() != 0:
         raise Refused(
-            "NotRoot", "a block device needs root: use sudo, or `ringstack volume export`"
+            "NotRoot",
+            "attaching a block device requires root: use sudo, or `ringstack volume export`",
         )
 
 
@@ -517,7 +538,9 @@ def check_tools() -> None:
     """Raise Refused, listing the packages to install, if no device can be created."""
     missing = sorted({PACKAGES[tool] for tool in PACKAGES if shutil.which(tool) is None})
     if missing and kernel_client() is None:
-        raise Refused("NoTools", f"a block device needs: apt-get install {' '.join(missing)}")
+        raise Refused(
+            "NoTools", f"to attach a block device, first run: apt-get install {' '.join(missing)}"
+        )
 
 
 def create_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
@@ -680,7 +703,9 @@ def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) 
     while not ready():
         if time.monotonic() > deadline:
             if fail:
-                raise Unavailable("TooSlow", "the device did not appear or go in time")
+                raise Unavailable(
+                    "TooSlow", "timed out waiting for the device to appear or disappear"
+                )
             return
         time.sleep(0.02)
 

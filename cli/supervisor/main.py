@@ -154,9 +154,9 @@ class Daemon:
         if reported.is_set():
             return self.state.ready or bool(self.state.waiting_for)
         doing = (
-            "recovers its log, or waits for its disk" if self.spec.recovers else "does not serve"
+            "is replaying its log or waiting for its disk" if self.spec.recovers else "is not ready"
         )
-        log.warning("%s still %s", self.spec.name, doing)
+        log.warning("%s is still starting: it %s", self.spec.name, doing)
         return self.spec.recovers
 
     async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
@@ -219,7 +219,7 @@ class Daemon:
         if process is None or process.returncode is not None:
             return
         if hang_detection.is_hung(self._silent_s, thread_states(process.pid)):
-            log.error("%s hangs, and is started again", self.spec.name)
+            log.error("%s is unresponsive; restarting it", self.spec.name)
             process.kill()
 
     def _log_path(self) -> Path:
@@ -257,7 +257,7 @@ class Daemon:
             async with asyncio.timeout(CLEANUP_TIMEOUT_S):
                 await process.wait()
         except TimeoutError:
-            log.error("the clean-up of %s takes too long", self.spec.name)
+            log.error("cleanup of %s timed out", self.spec.name)
             process.kill()
 
     def trim_log(self) -> None:
@@ -382,7 +382,7 @@ class Supervisor:
             if any(member.state.refused for member in group) and not any(
                 member.state.served for member in group
             ):
-                log.error("none of this machine's devices can be served")
+                log.error("none of this machine's devices is usable")
                 return False
         return True
 
@@ -416,7 +416,7 @@ class Supervisor:
                     daemon.spec.name.startswith("objectd-")
                     and daemon.spec.name not in desired_specs
                 ):
-                    log.info("the ring has no device of %s any more", daemon.spec.name)
+                    log.info("the ring no longer has any device of %s", daemon.spec.name)
                     self.daemons.remove(daemon)
                     await daemon.stop()
             for name in desired_specs.keys() - {daemon.spec.name for daemon in self.daemons}:
@@ -453,7 +453,7 @@ class Supervisor:
                 return
             restart = after_exit(crashes, time.monotonic() - started)
             crashes = restart.crashes
-            log.warning("%s ended with status %d and is started again", daemon.spec.name, status)
+            log.warning("%s exited with status %d; restarting it", daemon.spec.name, status)
             await asyncio.sleep(restart.delay_s)
             started = time.monotonic()
             daemon.state.restarts += 1
@@ -561,7 +561,7 @@ def take_lock(installation: Installation) -> int:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(fd)
-        raise Conflict("Running", f"a cloud already runs from {installation.data}") from None
+        raise Conflict("Running", f"a cloud is already running in {installation.data}") from None
     return fd
 
 

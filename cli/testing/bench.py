@@ -38,7 +38,7 @@ DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
 @click.group()
 def bench() -> None:
-    """Load benchmarks."""
+    """Run load benchmarks."""
 
 
 def words(_context: click.Context, option: click.Parameter, value: str) -> tuple[str, ...]:
@@ -61,7 +61,7 @@ def listed(name: str) -> Callable[[F], F]:
 
 @bench.command("object")
 @click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
-@click.option("--own", is_flag=True, help="Start a cloud and remove it afterwards (the default).")
+@click.option("--own", is_flag=True, help="Start a temporary cloud (the default).")
 @listed("api")
 @listed("operations")
 @listed("sizes")
@@ -70,25 +70,30 @@ def listed(name: str) -> Callable[[F], F]:
     type=click.FloatRange(0.05),
     default=1.0,
     show_default=True,
-    help="Length of a round.",
+    help="Duration of each round.",
 )
 @click.option(
     "--rounds",
     type=click.IntRange(1),
     default=2,
     show_default=True,
-    help="Rounds of each case.",
+    help="Number of rounds per case.",
 )
-@click.option("--scratch", type=DIRECTORY, help="Where the clouds it starts keep their data.")
-@click.option("--peer-swift", is_flag=True, help="Measure OpenStack Swift beside it.")
+@click.option("--scratch", type=DIRECTORY, help="Data directory for temporary clouds.")
+@click.option("--peer-swift", is_flag=True, help="Also measure OpenStack Swift.")
 @click.option(
     "--peer-python",
     type=click.Path(dir_okay=False, exists=True, path_type=Path),
-    help="A Python that has Swift; implies --peer-swift.",
+    help="Python interpreter with Swift installed; implies --peer-swift.",
 )
 @click.option("--peer-install", is_flag=True, help=f"Install Swift in {PEER_DIRECTORY}.")
-@click.option("--peer-s3", metavar="URL", help="Measure this S3 service beside it.")
-@click.option("--peer-pid", type=int, multiple=True, help="A process of that service, for its CPU.")
+@click.option("--peer-s3", metavar="URL", help="Also measure this S3 service.")
+@click.option(
+    "--peer-pid",
+    type=int,
+    multiple=True,
+    help="Process ID of that service, to measure its CPU usage.",
+)
 @json_option
 def object_(
     *,
@@ -107,12 +112,12 @@ def object_(
     peer_pid: tuple[int, ...],
     as_json: bool,
 ) -> None:
-    """Objects, listings and streams through both APIs."""
+    """Benchmark objects, listings and streaming through the S3 and Swift APIs."""
     from bench.object import Plan
     from bench.report import show
 
     if data is not None and own:
-        raise click.UsageError("--data and --own exclude each other")
+        raise click.UsageError("--data and --own are mutually exclusive")
     plan = Plan(seconds, rounds, operations, sizes)
     peer: Peer = no_peer
     if peer_swift or peer_python or peer_install:
@@ -145,7 +150,7 @@ def measure(
 
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
-        announce("measuring the machine's ceilings")
+        announce("measuring the machine's hardware limits")
         bounds = ceilings.measure(root)
         announce("starting a cloud")
         installation = stack.enter_context(cloud(data, root))
@@ -225,8 +230,9 @@ def peer_interpreter(python: Path | None, *, install: bool) -> Path:
     directory = PEER_DIRECTORY.expanduser()
     if not install and not (directory / "bin" / "python").exists():
         raise click.UsageError(
-            "--peer-swift needs a Python that has Swift: name it with --peer-python, or add "
-            f"--peer-install to install {DISTRIBUTION} in {PEER_DIRECTORY}"
+            "--peer-swift requires a Python interpreter with Swift: specify it with "
+            f"--peer-python, or add --peer-install to install {DISTRIBUTION} in "
+            f"{PEER_DIRECTORY}"
         )
     if install:
         click.echo(f"installing {DISTRIBUTION} in {directory}", err=True)
@@ -255,9 +261,9 @@ def progress(*, quiet: bool) -> Iterator[Announce]:
     type=click.IntRange(1),
     default=5,
     show_default=True,
-    help="Of each case on each server; the middle one counts.",
+    help="Rounds per case and server; the median is reported.",
 )
-@click.option("--scratch", type=DIRECTORY, help="Where it keeps what it starts.")
+@click.option("--scratch", type=DIRECTORY, help="Data directory for temporary services.")
 @click.option(
     "--peer",
     multiple=True,
@@ -277,7 +283,7 @@ def block(
     peer_rbd: bool,
     as_json: bool,
 ) -> None:
-    """A volume with three synced replicas beside local files and other NBD servers."""
+    """Benchmark a volume with three replicas against local files and other NBD servers."""
     from bench import block as blocks
     from bench import ceilings, report
     from bench import peer_rbd as ceph
@@ -335,10 +341,14 @@ def peer_server(text: str) -> Any:
 @click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
 @click.option("--seconds", type=click.FloatRange(0.05), default=5.0, show_default=True)
 @click.option("--connections", type=click.IntRange(1), default=16, show_default=True)
-@click.option("--peer-keystone", is_flag=True, help="Measure OpenStack Keystone beside it.")
-@click.option("--peer-python", type=PYTHON, help="A Python that has Keystone and uWSGI.")
-@click.option("--peer-install", is_flag=True, help="Install Keystone for itself first.")
-@click.option("--scratch", type=DIRECTORY, help="Where the services it starts keep their data.")
+@click.option("--peer-keystone", is_flag=True, help="Also measure OpenStack Keystone.")
+@click.option(
+    "--peer-python", type=PYTHON, help="Python interpreter with Keystone and uWSGI installed."
+)
+@click.option(
+    "--peer-install", is_flag=True, help="Install Keystone in a separate environment first."
+)
+@click.option("--scratch", type=DIRECTORY, help="Data directory for temporary services.")
 @json_option
 def identity(
     *,
@@ -351,7 +361,7 @@ def identity(
     scratch: Path | None,
     as_json: bool,
 ) -> None:
-    """Log-ins and validations per second over HTTP, and verifications inside a service."""
+    """Benchmark logins and token validation, over HTTP and in process."""
     from bench import identity as load
     from bench.peer_keystone import PROJECT, USER, KeystonePeer, install
     from cli.cloud.env import near_variables
@@ -359,7 +369,7 @@ def identity(
 
     python = peer_python or KEYSTONE_DIRECTORY.expanduser() / "bin" / "python"
     if peer_keystone and not python.exists() and not peer_install:
-        raise click.UsageError("--peer-keystone needs --peer-python, or --peer-install")
+        raise click.UsageError("--peer-keystone requires --peer-python or --peer-install")
     with ExitStack() as stack:
         announce = stack.enter_context(progress(quiet=as_json))
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
@@ -395,10 +405,10 @@ def identity(
 
 @bench.command()
 @click.option("--data", type=DIRECTORY, help="Load the running cloud in this directory.")
-@click.option("--own", is_flag=True, help="Start a cloud and remove it afterwards (the default).")
+@click.option("--own", is_flag=True, help="Start a temporary cloud (the default).")
 @click.option("--seconds", type=click.FloatRange(1), default=30.0, show_default=True)
 @click.option("--clients", type=click.IntRange(1), default=16, show_default=True)
-@click.option("--scratch", type=DIRECTORY, help="Where a cloud it starts keeps its data.")
+@click.option("--scratch", type=DIRECTORY, help="Data directory for the temporary cloud.")
 @json_option
 def mixed(
     *,
@@ -409,7 +419,7 @@ def mixed(
     scratch: Path | None,
     as_json: bool,
 ) -> None:
-    """Popular and unpopular objects of all sizes through both APIs at once, by locust."""
+    """Benchmark a mixed S3 and Swift workload of hot and cold objects with Locust."""
     import uvloop
 
     from bench import mixed as load
@@ -417,7 +427,7 @@ def mixed(
     from bench.target import S3, targets_of
 
     if data is not None and own:
-        raise click.UsageError("--data and --own exclude each other")
+        raise click.UsageError("--data and --own are mutually exclusive")
     if not load.has_locust():
         click.echo("installing locust, which only this benchmark needs", err=True)
         load.install_locust()
@@ -449,7 +459,7 @@ def mixed(
 @click.option("--servers", "count", type=click.IntRange(1), default=10, show_default=True)
 @json_option
 def boot(*, data: Path, count: int, as_json: bool) -> None:
-    """Servers of a running cloud: from the request to running, and to gone, for images of 1 to 100 GB."""
+    """Benchmark server boot and deletion on a running cloud, with images of 1 to 100 GB."""
     import asyncio
 
     from bench import boot as load
@@ -465,7 +475,7 @@ def boot(*, data: Path, count: int, as_json: bool) -> None:
 @bench.command("ring", context_settings={"ignore_unknown_options": True, "help_option_names": []})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def ring(arguments: tuple[str, ...]) -> None:
-    """Building and rebalancing a large ring (--help for its options)."""
+    """Benchmark building and rebalancing a large ring (--help lists the options)."""
     from bench.ring import main
 
     sys.exit(main(arguments))

@@ -19,7 +19,7 @@ def parse_points(_context: object, _option: object, value: str) -> int | None:
     if value == "all":
         return None
     if not value.isdigit() or not int(value):
-        raise click.BadParameter("a number of points, or all")
+        raise click.BadParameter("expected a number of crash points, or `all`")
     return int(value)
 
 
@@ -31,22 +31,29 @@ def parse_points(_context: object, _option: object, value: str) -> int | None:
     show_default=True,
     callback=parse_points,
     metavar="all|N",
-    help="How many of the moments are tried.",
+    help="Number of crash points to test.",
 )
 @click.option("--steps", type=click.IntRange(1, 100_000), default=150, show_default=True)
-@click.option("--without", "broken", default="", metavar="RULE", help="Leave a rule out.")
+@click.option(
+    "--without",
+    "broken",
+    default="",
+    metavar="RULE",
+    help="Disable one safety rule (mutation testing).",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def block_crash(*, seed: int, points: int | None, steps: int, broken: str, as_json: bool) -> None:
-    """Is every volume a prefix of its writes, wherever everything stops?
+    """Test that volumes are crash-consistent.
 
-    A random workload (writes, flushes, snapshots, clones, take-overs, collections, deletions) is recorded in
-    virtual time; then everything is stopped at each moment, with any of what was in flight having landed or not.
+    Records a random workload (writes, flushes, snapshots, clones, takeovers, garbage
+    collection, deletions) in virtual time. Then simulates a crash at each point, with any
+    subset of the in-flight writes persisted.
     """
     from sim.block.crash import MUTANTS
     from sim.block.crash import check as crash
 
     if broken and broken not in MUTANTS:
-        raise click.UsageError(f"--without is one of {', '.join(MUTANTS)}")
+        raise click.UsageError(f"--without must be one of {', '.join(MUTANTS)}")
     logging.getLogger("ringstack.volume").setLevel(logging.ERROR)
     began = time.monotonic()
     columns = (TextColumn("{task.description}"), BarColumn(), TaskProgressColumn())

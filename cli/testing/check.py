@@ -43,7 +43,10 @@ if TYPE_CHECKING:
 
 @click.group()
 def check() -> None:
-    """Fault tests on a cluster that the command starts itself; `cloud` compares what the running one says."""
+    """Run consistency checks and fault-injection tests.
+
+    `check cloud` inspects the running cloud. The other commands use a temporary cluster.
+    """
 
 
 check.add_command(block_crash)
@@ -56,7 +59,7 @@ def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, .
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is none of {', '.join(KINDS)}, none")
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(KINDS)}, none")
     return kinds
 
 
@@ -65,7 +68,7 @@ def parse_troubles(_context: object, _option: object, value: str) -> tuple[str, 
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
     unknown = [kind for kind in kinds if kind not in TROUBLE_KINDS]
     if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is none of {', '.join(TROUBLE_KINDS)}, none")
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(TROUBLE_KINDS)}, none")
     return kinds
 
 
@@ -79,7 +82,7 @@ def parse_troubles(_context: object, _option: object, value: str) -> tuple[str, 
     type=click.IntRange(0, 64),
     default=0,
     metavar="N",
-    help="Several nodes in network namespaces, 3 at least. [default: one machine]",
+    help="Number of nodes in network namespaces, at least 3. [default: one machine]",
 )
 @click.option("--seed", type=int, default=1, show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -93,10 +96,10 @@ def linear(
     seed: int,
     as_json: bool,
 ) -> None:
-    """Are the histories of contending S3 and Swift clients linearizable while daemons die?"""
+    """Test that concurrent S3 and Swift requests are linearizable while daemons are killed."""
     contest = Contest(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
-        raise click.UsageError("a partition needs several nodes: --nodes 3")
+        raise click.UsageError("a network partition requires several nodes: use --nodes 3")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
         if nodes:
             outcome = on_nodes(Path(directory), nodes, contest)
@@ -170,14 +173,21 @@ def on_nodes(directory: Path, count: int, contest: Contest) -> Outcome:
     metavar="LIST",
     help=f"[default: all of {', '.join(TROUBLE_KINDS)}]",
 )
-@click.option("--hold", "hold_s", type=float, default=15.0, show_default=True, help="Seconds.")
+@click.option(
+    "--hold",
+    "hold_s",
+    type=float,
+    default=15.0,
+    show_default=True,
+    help="Duration of each fault in seconds.",
+)
 @click.option(
     "--window",
     "window_s",
     type=float,
     default=5.0,
     show_default=True,
-    help="Longest time that an operation may take with its retries, seconds.",
+    help="Timeout in seconds for one operation, including retries.",
 )
 @click.option(
     "--whole",
@@ -185,11 +195,11 @@ def on_nodes(directory: Path, count: int, contest: Contest) -> Outcome:
     type=float,
     default=180.0,
     show_default=True,
-    help="Seconds until everything must be fully replicated again.",
+    help="Timeout in seconds for the return to full replication.",
 )
-@click.option("--rate", type=float, default=60.0, show_default=True, help="Operations a second.")
+@click.option("--rate", type=float, default=60.0, show_default=True, help="Operations per second.")
 @click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--keep", is_flag=True, help="Leave the data directories where they are.")
+@click.option("--keep", is_flag=True, help="Keep the data directories after the test.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def durable(
     *,
@@ -205,7 +215,7 @@ def durable(
     keep: bool,
     as_json: bool,
 ) -> None:
-    """Is nothing lost while nodes, networks and disks fail? Several nodes, one trouble after the other."""
+    """Test durability on several nodes under successive node, network and disk failures."""
     from sim.chaos import durability
     from sim.chaos.faults import TROUBLES
 
@@ -230,7 +240,7 @@ def durable(
     type=float,
     default=20.0,
     show_default=True,
-    help="Seconds of load without a change, to compare with.",
+    help="Seconds of baseline load before any ring change.",
 )
 @click.option(
     "--whole",
@@ -238,11 +248,14 @@ def durable(
     type=float,
     default=300.0,
     show_default=True,
-    help="Seconds until the cluster must be whole before a change; a change may take three times as long.",
+    help=(
+        "Timeout in seconds for full replication before a change. A change may take three "
+        "times as long."
+    ),
 )
-@click.option("--rate", type=float, default=60.0, show_default=True, help="Operations a second.")
+@click.option("--rate", type=float, default=60.0, show_default=True, help="Operations per second.")
 @click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--keep", is_flag=True, help="Leave the data directories where they are.")
+@click.option("--keep", is_flag=True, help="Keep the data directories after the test.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def rebalance(
     *,
@@ -257,7 +270,7 @@ def rebalance(
     keep: bool,
     as_json: bool,
 ) -> None:
-    """Does data move as planned and foretold, without clients noticing, through pauses and kills?"""
+    """Test that rebalancing follows its plan and does not affect clients, even under faults."""
     from sim.chaos import rebalance as live_rebalance
     from sim.chaos.durability import Options
 
@@ -394,9 +407,9 @@ def report(
     if wrong:
         text = f"INVALID: {wrong[0]}"
     elif verdict.operation is not None:
-        text = f"INVALID: {verdict.key} cannot place {verdict.operation}"
+        text = f"INVALID: {verdict.key} cannot linearize {verdict.operation}"
     else:
-        text = "UNDECIDED: the search was cut short" if verdict.undecided else "valid"
+        text = "UNDECIDED: the search reached its limit" if verdict.undecided else "valid"
     rows: dict[str, Any] = {
         "operations": len(history.operations),
         "answered": len(completed),

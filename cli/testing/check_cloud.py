@@ -31,17 +31,26 @@ Struct = TypeVar("Struct", bound=msgspec.Struct)
 @click.command()
 @data_option
 @json_option
-@click.option("--mend", is_flag=True, help="Put right what is certain.")
+@click.option(
+    "--repair",
+    "--mend",
+    "mend",
+    is_flag=True,
+    help="Repair the inconsistencies that are safe to fix automatically.",
+)
 @click.option(
     "--remove",
     multiple=True,
     metavar="ID",
-    help="Remove this left-over volume or machine, which the check has named. May be repeated.",
+    help=(
+        "Delete this orphaned volume or virtual machine, as reported by the check. May be repeated."
+    ),
 )
 def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> None:
-    """Do services, hosts and the ring say the same about servers, volumes, images and ports?
+    """Check that services, hosts and the ring agree on servers, volumes, images and ports.
 
-    Looks while the cloud works, and changes nothing without --mend or --remove. Exit status 1: something was found.
+    Runs against the live cloud, and changes nothing without --repair or --remove. Exits with
+    status 1 if it finds an inconsistency.
     """
     installation = Installation(data)
     if installation.supervisor_pid() is None:
@@ -89,7 +98,7 @@ async def compared(
             first = await call_check_api(CheckResult)
         if not first.differences:
             return first, [], RepairResult((), ())
-        with _status("looking again in some seconds: things may be on their way", quiet=quiet):
+        with _status("checking again in a few seconds: operations may be in progress", quiet=quiet):
             await asyncio.sleep(AGAIN_S)
             second = await call_check_api(CheckResult)
         differences = lasting(first.differences, second.differences)
@@ -117,10 +126,10 @@ def show(result: CheckResult, differences: Sequence[Difference], done: RepairRes
         if difference.text in mended:
             click.echo("  mended")
         elif difference.mend:
-            option = f"--remove {difference.about['id']}" if difference.asked else "--mend"
+            option = f"--remove {difference.about['id']}" if difference.asked else "--repair"
             click.echo(f"  with {option}, {difference.mend}")
     for text in done.failed:
-        click.echo(f"not mended: {text}")
+        click.echo(f"not repaired: {text}")
     for note in result.notes:
         click.echo(f"note: {note}")
     looked = ", ".join(f"{count:,} {kind}" for kind, count in result.looked.items())

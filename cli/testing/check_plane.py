@@ -71,17 +71,20 @@ class Verdict(msgspec.Struct):
     type=click.FloatRange(0, 3600),
     default=8,
     show_default=True,
-    help="Seconds between two processes that are killed or paused; 0 leaves all alone.",
+    help="Seconds between process kills or pauses; 0 disables fault injection.",
 )
 @click.option(
     "--database",
     default="",
     metavar="URL",
-    help="An empty PostgreSQL database: then there are two API processes, one with its clock a minute ahead, one frozen again and again.",
+    help=(
+        "URL of an empty PostgreSQL database. Runs two API processes: one with its clock a "
+        "minute ahead, and one that is paused repeatedly."
+    ),
 )
 @click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--log", "logged", is_flag=True, help="Tell everything that happens.")
-@click.option("--keep", is_flag=True, help="Leave the data directory where it is.")
+@click.option("--log", "logged", is_flag=True, help="Print every event.")
+@click.option("--keep", is_flag=True, help="Keep the data directory after the test.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def plane(
     *,
@@ -94,10 +97,11 @@ def plane(
     keep: bool,
     as_json: bool,
 ) -> None:
-    """Do servers, volumes, images and ports stay what users were told, while every process dies in turn?
+    """Test that servers, volumes, images and ports stay consistent while each process is killed.
 
-    On a cloud of its own with two hosts without real guests. Afterwards everything must be at rest within 30 seconds, `check cloud` must find
-    nothing, and once everything was deleted nothing may be left.
+    Uses a temporary cloud with two hosts and no real guests. Afterwards, the cloud must
+    converge within 30 seconds, `check cloud` must find no inconsistency, and deleting all
+    resources must leave no orphans.
     """
     directory = Path(tempfile.mkdtemp(prefix="ringstack-check-"))
     options = Options(users, minutes, every_s, seed)
@@ -225,7 +229,7 @@ async def endure(clouds: list[Installation], options: Options, *, logged: bool) 
         rest_s, stuck = await stage.rest()
         wrong = [f"stuck: {operation}" for operation in stuck] + await stage.judge.check(KEPT)
         if rest_s > REST_S:
-            wrong.append(f"it took {rest_s:.0f} s until everything was at rest")
+            wrong.append(f"the cloud took {rest_s:.0f} s to converge")
         wrong += await differences(first)
         wrong += await stage.clear() + await differences(first)
     finally:

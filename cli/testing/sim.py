@@ -21,20 +21,39 @@ from sim.run import Outcome, run_seed
 
 
 @click.command()
-@click.option("--seed", type=int, help="One seed; prints its trace hash and its faults.")
-@click.option("--seeds", type=click.IntRange(1), help="Seeds 0 to N-1, or from --first on.")
+@click.option("--seed", type=int, help="Run one seed and print its trace hash and faults.")
+@click.option("--seeds", type=click.IntRange(1), help="Run N seeds, starting at 0 or at --first.")
 @click.option("--first", type=int, default=0, show_default=True)
 @click.option(
     "--mutant",
     type=click.Choice(sorted(MUTANTS | PLANE_MUTANTS)),
-    help="Leave a rule out on purpose.",
+    help="Disable one safety rule (mutation testing).",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--plane", is_flag=True, help="The control plane instead of the storage cluster.")
-@click.option("--story", help="With --plane: a written-down history, or `all`.")
-@click.option("--calm", is_flag=True, help="With --plane: users alone, no faults.")
-@click.option("--nodes", type=click.IntRange(1), default=1, help="With --plane: API processes.")
-@click.option("--log", is_flag=True, help="With --plane: everything that happened.")
+@click.option(
+    "--control-plane",
+    "--plane",
+    "plane",
+    is_flag=True,
+    help="Simulate the control plane instead of the storage cluster.",
+)
+@click.option(
+    "--scenario", "--story", "story", help="With --control-plane: run a named scenario, or `all`."
+)
+@click.option(
+    "--no-faults",
+    "--calm",
+    "calm",
+    is_flag=True,
+    help="With --control-plane: disable fault injection.",
+)
+@click.option(
+    "--nodes",
+    type=click.IntRange(1),
+    default=1,
+    help="With --control-plane: number of API processes.",
+)
+@click.option("--log", is_flag=True, help="With --control-plane: print every event.")
 def sim(
     *,
     seed: int | None,
@@ -48,10 +67,10 @@ def sim(
     nodes: int,
     log: bool,
 ) -> None:
-    """Deterministic simulation of the storage cluster, or of the control plane."""
+    """Run a deterministic simulation of the storage cluster or the control plane."""
     broken = frozenset({mutant} if mutant else ())
     if broken - (PLANE_MUTANTS if plane else MUTANTS).keys():
-        raise click.UsageError(f"{mutant} is no rule of what is simulated: see --plane")
+        raise click.UsageError(f"{mutant} is not a mutant of this simulation: see --control-plane")
     if plane:
         from cli.testing.sim_plane import run
 
@@ -72,11 +91,11 @@ def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
     for line in outcome.log:
         click.echo(f"  {line}")
     click.echo(
-        f"seed {seed}: {outcome.answered} of {outcome.operations} operations answered "
-        f"in {outcome.virtual_s:.1f} virtual seconds"
+        f"seed {seed}: {outcome.answered} of {outcome.operations} operations completed in "
+        f"{outcome.virtual_s:.1f} virtual seconds"
     )
     click.echo(f"trace {outcome.trace_hash}")
-    click.echo(outcome.problem or "every promise held")
+    click.echo(outcome.problem or "all invariants held")
     return bool(outcome.problem)
 
 
@@ -93,7 +112,7 @@ def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> in
             if not as_json:
                 click.echo(f"seed {outcome.seed}: {outcome.problem}")
         if not as_json and sys.stderr.isatty():
-            click.echo(f"\r{done}/{count} seeds, {len(bad)} bad", nl=False, err=True)
+            click.echo(f"{done}/{count} seeds, {len(bad)} failed", nl=False, err=True)
     seconds = time.monotonic() - began
     if as_json:
         report = {"seeds": done, "operations": operations, "seconds": seconds}
@@ -101,7 +120,7 @@ def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> in
     else:
         click.echo(f"{done} seeds, {operations} operations, {seconds:.0f} s")
         failed_count = "1 seed" if len(bad) == 1 else f"{len(bad)} seeds"
-        click.echo(f"{failed_count} broke a promise" if bad else "every promise held")
+        click.echo(f"{failed_count} violated an invariant" if bad else "all invariants held")
         if bad:
             click.echo(f"replay one with: {replay_command(bad[0].seed, broken)}")
     return bool(bad)

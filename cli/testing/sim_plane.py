@@ -1,4 +1,4 @@
-"""The `ringstack sim --plane` command, which simulates the control plane."""
+"""The `ringstack sim --control-plane` command, which simulates the control plane."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def run(
     A single run is shown in detail.
     """
     if story not in {None, "all", *STORIES}:
-        raise click.UsageError(f"--story is `all` or one of {', '.join(STORIES)}")
+        raise click.UsageError(f"--scenario must be `all` or one of {', '.join(STORIES)}")
     names = [] if story is None else list(STORIES) if story == "all" else [story]
     plays = [Scenario(0, name, broken, log=log) for name in names] or [
         Scenario(seed, "", broken, calm, log) for seed in seeds
@@ -55,8 +55,8 @@ def run_and_report(theatre: Runner, plays: list[Scenario], *, as_json: bool) -> 
             click.echo(f"{outcome.name}: {(outcome.wrong or ['ok'])[0]}{others}")
     if not as_json and len(plays) > 1:
         seconds = time.monotonic() - began
-        click.echo(f"{len(plays)} histories, {answers.total()} requests, {seconds:.0f} s")
-        click.echo(f"{bad} broke a promise" if bad else "every promise held")
+        click.echo(f"{len(plays)} scenarios, {answers.total()} requests, {seconds:.0f} s")
+        click.echo(f"{bad} violated an invariant" if bad else "all invariants held")
     return bool(bad)
 
 
@@ -70,5 +70,5 @@ def show(outcome: Outcome) -> None:
         f"{outcome.virtual_s:.0f} virtual seconds"
     )
     click.echo(f"trace {outcome.trace_hash}")
-    for result_line in outcome.wrong or ["every promise held"]:
+    for result_line in outcome.wrong or ["all invariants held"]:
         click.echo(result_line)

@@ -221,7 +221,7 @@ def up_to_the_end(running: RunningCloud, number: int) -> None:
     ]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         assert process.stdout is not None
-        read_until(process.stdout, b"Ctrl-C stops it", 60)
+        read_until(process.stdout, b"Press Ctrl-C to stop", 60)
         running.env = json.loads(running.command("env", "--format", "json"))
         with Swift(running) as swift:
             assert swift.put("c") in {201, 202}

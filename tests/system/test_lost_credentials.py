@@ -46,11 +46,11 @@ def test_changed_password_does_not_lock_out_local_commands(
 ) -> None:
     """`env` prints a hint, commands still work, and the password can be entered or reset."""
     change_password(cloud, "changed-in-the-console")
-    assert "ringstack password --ask" in printed(cloud)[1]
+    assert "ringstack password --prompt" in printed(cloud)[1]
     assert "/console/enter?ticket=" in cloud.command("console")
     assert "all" in cloud.command("usage")
     (tmp_path / "file").write_text("text")
-    assert "every byte is the same" in cloud.command("demo", "--tree", str(tmp_path))
+    assert "all data matches" in cloud.command("demo", "--tree", str(tmp_path))
 
     cloud.env, warnings = printed(cloud, typed="changed-in-the-console")
     assert (cloud.env["OS_PASSWORD"], warnings) == ("changed-in-the-console", "")

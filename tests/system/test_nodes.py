@@ -163,7 +163,7 @@ def test_node_with_servers_is_removed_only_if_declared_lost(
         asyncio.run(boot())
         assert "beta has 1 server" in refused(keeper, "node", "remove", "beta")
     keeper.down()
-    assert "is not known" in refused(keeper, "node", "remove", "beta")
+    assert "could not check whether" in refused(keeper, "node", "remove", "beta")
     assert "is removed" in keeper.command("node", "remove", "beta", "--lost")
 
 
@@ -172,7 +172,7 @@ def test_ring_apply_ends_with_a_replication_report(keeper: RunningCloud) -> None
     assert "serves" in refused(keeper, "ring", "replace", "1")
     keeper.command("ring", "add", "--path", str(keeper.data / "devices" / "d3"))
     output = keeper.command("ring", "apply").partition("The ring is at epoch")[2]
-    assert "in full" in output or "lacks" in output or "about to leave" in output
+    assert any(text in output for text in ("fully replicated", "is missing", "waiting to move"))
 
 
 def keys_of(cloud: RunningCloud) -> list[dict[int, bytes]]:

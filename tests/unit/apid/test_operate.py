@@ -190,7 +190,7 @@ def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> N
             {device_id: Table({}, {}) for device_id in (0, 1, 3)}
         )
         assert stand is not None
-        assert describe(stand, paused=False).startswith("no answer from d2 (")
+        assert describe(stand, paused=False).startswith("no response from d2 (")
 
     on_cluster(tmp_path, work)
 

@@ -29,6 +29,6 @@ def test_guest_demo_failure_keeps_cloud_running_with_stay(
     show_guests(installation, stay=True)
     output = capsys.readouterr().out
     assert "logs compute" in output
-    assert "The rest of the cloud runs." in output
+    assert "The other services are running." in output
     with pytest.raises(Unavailable):
         show_guests(installation, stay=False)

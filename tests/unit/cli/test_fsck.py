@@ -91,7 +91,7 @@ def test_healthy_cluster_is_clean(tmp_path: Path) -> None:
             assert report.looked["records"] == 6
             assert report.looked["registers"] == 18
             assert (report.looked["bytes"] > len(BODY) * 3) == deep
-            assert report.notes == ["2 blobs are not named yet, or wait for the next sweep"]
+            assert report.notes == ["2 blobs are not referenced yet, or await the next sweep"]
 
     on_cluster(tmp_path, scenario)
 

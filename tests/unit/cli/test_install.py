@@ -89,7 +89,7 @@ def test_devices_may_be_directories(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", *device_args)
     assert [device.path for device in local_devices(installation)] == list(map(str, disks))
     check_same_devices(installation, device_args)
-    with pytest.raises(Conflict, match="other devices"):
+    with pytest.raises(Conflict, match="different devices"):
         check_same_devices(installation, ("4",))
 
 
@@ -292,7 +292,7 @@ def test_cloud_with_lost_config_is_not_reinstalled(tmp_path: Path) -> None:
     secrets = installation.secrets()
     (installation.data / "config.json").unlink()
     for _ in ("with its ring", "without"):
-        with pytest.raises(Conflict, match="put that back"):
+        with pytest.raises(Conflict, match="restore the file"):
             install_cloud(installation.data, "1")
         shutil.rmtree(installation.ring, ignore_errors=True)
     assert installation.secrets() == secrets

@@ -28,7 +28,7 @@ def test_keys_rotate_and_are_listed(tmp_path: Path) -> None:
     )  # fmt: skip
     keyring.create(cloud.keys, RealEnv())
     data = ("--data", str(cloud.data))
-    assert "key 2 seals tokens now; 3 keys are kept" in run("keys", "rotate", *data)
+    assert "key 2 now encrypts tokens; 3 keys are retained" in run("keys", "rotate", *data)
     rows = json.loads(run("keys", "list", "--json", *data))
     assert [(row["number"], row["role"]) for row in rows] == [
         (0, "staged"),

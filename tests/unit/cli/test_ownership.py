@@ -166,7 +166,7 @@ def test_command_for_root_cloud_reruns_with_sudo(
             [sys.executable, *words], env=shell, capture_output=True, text=True, check=False
         )
 
-    assert "call this with `sudo`" in call().stderr
+    assert "run this command with `sudo`" in call().stderr
     (tmp_path / "sudo").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
     (tmp_path / "sudo").chmod(0o755)
     cloud = f"RINGSTACK_DATA={installation.data}"

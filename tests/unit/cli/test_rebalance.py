@@ -40,4 +40,4 @@ def test_recovering_device_is_not_reported_as_healthy() -> None:
             lines.append,
         )
         assert len(lines) == 1
-        assert ("Device d1 may have forgotten records" in lines[0]) == bool(doubt)
+        assert ("Device d1 may have lost records" in lines[0]) == bool(doubt)

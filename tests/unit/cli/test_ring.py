@@ -121,7 +121,7 @@ def test_apply_sets_a_goal_when_devices_hold_data(operator: Operator) -> None:
     plan = operator.json("plan")
     out = {row["device"]: row for row in plan["devices"]}
     assert out[0]["bytes_out"] == 100 * out[0]["partitions_out"]
-    assert "once the cloud runs" in operator.ok("apply")
+    assert "when the cloud starts" in operator.ok("apply")
     status = operator.json("status")
     assert (status["epoch"], status["moving"], status["paused"]) == (1, True, False)
     goal = RingStore(operator.data / "ring").goal()
@@ -315,7 +315,7 @@ def test_human_readable_output_has_the_same_facts(operator: Operator) -> None:
     assert "Epoch 1: 64 partitions, 4 devices." in operator.ok("status")
     assert "device-3" in operator.ok("show")
     assert "erasure 2+1" in operator.ok("show", "--staged")
-    assert "hand-off 0" in operator.ok("locate", "AUTH_test")
+    assert "handoff 0" in operator.ok("locate", "AUTH_test")
     operator.add(4)
     assert "would move" in operator.ok("plan")
     assert "epoch 3" in operator.ok("apply")

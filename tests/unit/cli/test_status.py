@@ -86,7 +86,7 @@ def test_every_command_has_short_help(command: str) -> None:
     """The help text mentions the `--data` option."""
     text = invoke(command, "--help")
     assert "--data" in text
-    assert len(text.splitlines()) < 30
+    assert len(text.partition("\n  Example:")[0].splitlines()) < 30
 
 
 ENDING = """

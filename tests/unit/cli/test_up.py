@@ -205,7 +205,7 @@ def test_rename_is_rejected_during_a_ring_change(tmp_path: Path) -> None:
     installation = alone(tmp_path)
     store = RingStore(installation.ring)
     store.write_goal(Goal(store.draft(), 0, max(store.numbers()), 0, 0))
-    with pytest.raises(Conflict, match="under way"):
+    with pytest.raises(Conflict, match="in progress"):
         rename(installation, node="alpha")
 
 
