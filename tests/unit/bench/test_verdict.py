@@ -76,7 +76,7 @@ def test_tables_show_ratios_first_and_include_errors(capsys):
     """The output is plain text because it is not a terminal."""
     show(report({"GET returned wrong bytes": 2}))
     text = capsys.readouterr().out
-    assert text.startswith("Beside OpenStack Swift")
+    assert text.startswith("Compared with OpenStack Swift")
     assert "30.0 x" in text
     assert "ERRORS 2 of ringstack s3: PUT 4 KiB: GET returned wrong bytes" in text
     assert "memory of ringstack s3: 256 MiB" in text
