@@ -167,7 +167,8 @@ WITHOUT_PROJECT = (
     "/user",
 )  # Pages that are also available to users without a project.
 POLICY = (
-    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; media-src {0}; "
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; "
+    "media-src {0}; "
     "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
 SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
@@ -192,7 +193,7 @@ class Console:
             response = await self._failed(visit, error)
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
-            text = f"The console failed at this page; its log says why ({request_id}).\n".encode()
+            text = f"Internal console error. See the log for request {request_id}.\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
         response.headers += [
             ("Content-Security-Policy", POLICY.format(source_of(visit.object_site))),
@@ -214,13 +215,13 @@ class Console:
             stamp, _, name = path.removeprefix("/assets/").partition("/")
             asset_response = asset(name, stamp)
             if asset_response is None:
-                raise NotFound("NoPage", "There is no such file.")
+                raise NotFound("NoPage", "File not found.")
             return asset_response
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
             return await self._ticket(visit)
         if method != "GET" and not login.is_same_origin(request):
-            message = f"This was not sent by a page of the console at {request.site}{PREFIX}."
+            message = f"The request did not come from the console at {request.site}{PREFIX}."
             raise Refused("OtherOrigin", message)
         if path == "/login":
             if method != "POST":
@@ -248,8 +249,10 @@ class Console:
         if path in {"", "/"}:
             return login.led(f"{PREFIX}/overview")
         if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
-            now = f"you are {session.user_name} in {session.project_name or 'no project'} now"
-            message = f"Nothing was done: that page was of another log-in or project, and {now}."
+            now = f"you are now {session.user_name} in {session.project_name or 'no project'}"
+            message = (
+                f"No changes were made: the page belongs to another session or project, and {now}."
+            )
             raise Refused("OtherProject", message)
         page, visit.place = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
@@ -287,7 +290,9 @@ class Console:
         ticket = visit.field("ticket") or visit.query.get("ticket", "")
         session = self._site.tickets.find(ticket)
         if session is None:
-            return _log_in_page(visit, 401, message="That link has been used, or is too old.")
+            return _log_in_page(
+                visit, 401, message="This login link has expired or was already used."
+            )
         if not is_sure:
             return bare(visit, "enter.html", ticket=ticket, session=session)
         self._site.tickets.end(ticket)
@@ -371,4 +376,4 @@ def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
         is_named = all(part and "/" not in part for part in variables.values())
         if is_named and all(segment.startswith("{") or segment == part for segment, part in pairs):
             return page, variables
-    raise NotFound("NoPage", "There is no such page.")
+    raise NotFound("NoPage", "Page not found.")

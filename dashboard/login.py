@@ -108,7 +108,7 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
         reply = await set_password(visit, expired, password, visit.field("new"))
         if reply.status >= 300:
             message = (
-                "That is not your present password."
+                "The current password is incorrect."
                 if reply.status == 401
                 else reason_of(reply.body)
             )
@@ -123,12 +123,15 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
     reply = await visit.ask("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
     if reply.status != 201:
         if RECEIPT in reply.headers:
-            return None, {"receipt": reply.headers[RECEIPT], "message": "Now the passcode."}
-        message = reason_of(reply.body) or "The identity service refuses."
+            return None, {"receipt": reply.headers[RECEIPT], "message": "Enter your passcode."}
+        message = reason_of(reply.body) or "The identity service rejected the login."
         if match := EXPIRED.search(message):
-            return None, {"expired": match[1], "message": "Your password has run out: set another."}
+            return None, {
+                "expired": match[1],
+                "message": "Your password has expired. Set a new password.",
+            }
         if reply.status == 401:
-            message = f"Name or {'passcode' if passcode else 'password'} is wrong."
+            message = f"Invalid user name or {'passcode' if passcode else 'password'}."
         return None, {"message": message}
     session = _session(reply.headers["x-subject-token"], reply)
     return session if session.project_id else await _in_some_project(visit, session), {}

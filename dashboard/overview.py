@@ -146,7 +146,7 @@ def limits_of(
     """Return the project's finite quotas, fullest first."""
     quota_fields = [
         ("Servers", compute, "totalInstancesUsed", "maxTotalInstances", ""),
-        ("Processors", compute, "totalCoresUsed", "maxTotalCores", ""),
+        ("vCPUs", compute, "totalCoresUsed", "maxTotalCores", ""),
         ("Memory", compute, "totalRAMUsed", "maxTotalRAMSize", "MiB"),
         ("Volumes", volumes, "totalVolumesUsed", "maxTotalVolumes", ""),
         ("Disk space", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
@@ -181,8 +181,8 @@ def full(limits: Sequence[Limit]) -> list[Todo]:
     return [
         Todo(
             limit.sign,
-            f"{limit.name}: {'none left' if limit.percent >= 100 else 'nearly all taken'}",
-            f"{limit.text}. Delete something, or ask an administrator for more.",
+            f"{limit.name}: {'quota reached' if limit.percent >= 100 else 'quota nearly reached'}",
+            f"{limit.text}. Delete unused resources, or request a quota increase.",
         )
         for limit in limits
         if limit.sign and limit.used
@@ -194,26 +194,32 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
     ring, ring_url = cloud["ring"], f"{PREFIX}/ring"
     todos = []
     if ring["out_of_reach"]:
-        text = "Too few of their disks answer. Bring back those that are away before anything else."
-        todos.append(Todo("bad", headline(ring), text, ring_url, "Look"))
+        text = "Too few of their disks are online. Restore the offline disks first."
+        todos.append(Todo("bad", headline(ring), text, ring_url, "View"))
     gone = absent(ring["devices"])
     if ring["missing"] and not gone and not ring["out_of_reach"]:
-        text = "Repair restores missing replicas automatically. If the number does not fall, run `ringstack doctor`."
+        text = (
+            "Repair restores missing replicas automatically. If the number does not fall, run "
+            "`ringstack doctor`."
+        )
         todos.append(Todo("warn", headline(ring), text, ring_url, "View"))
     reported = {REDUNDANCY, *(f"node {outage.name}" for outage in gone if outage.is_node)}
     for away in (outage for outage in gone if outage.is_node):
         disks = f"its {away.disks} disks" if away.disks > 1 else "its disk"
-        text = f"Others stand in for {disks} until it is back. {away.missing:,} copies are missing."
-        todos.append(Todo("bad", f"Node {away.name} is away", text, f"{PREFIX}/nodes", "Look"))
+        text = (
+            f"Handoff disks replace {disks} until it is online. {away.missing:,} replicas are "
+            "missing."
+        )
+        todos.append(Todo("bad", f"Node {away.name} is offline", text, f"{PREFIX}/nodes", "View"))
     lone = {outage.name for outage in gone if not outage.is_node}
     for entry in ring["devices"]:
         state = STATES[entry["state"]]
         if state.sign and (entry["state"] not in AWAY or entry["name"] in lone):
-            lacking = f" {entry['missing']:,} copies are missing." if entry["missing"] else ""
+            lacking = f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
             link = (
-                (f"{ring_url}/change", "Replace…") if entry["state"] in AWAY else (ring_url, "Look")
+                (f"{ring_url}/change", "Replace…") if entry["state"] in AWAY else (ring_url, "View")
             )
-            title = f"Disk {entry['name']} {state.word[0].lower()}{state.word[1:]}"
+            title = f"Disk {entry['name']}: {state.word[0].lower()}{state.word[1:]}"
             todos.append(Todo(state.sign, title, state.advice + lacking, *link))
     for entry in cloud["health"]["findings"]:
         is_told = entry["name"].startswith("device ") or entry["name"] in reported
@@ -221,11 +227,11 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
             continue
         reported.add(entry["name"])
         sign = "warn" if entry["good"] else "bad"
-        todos.append(Todo(sign, entry["name"], entry["text"], f"{PREFIX}/nodes", "Look"))
+        todos.append(Todo(sign, entry["name"], entry["text"], f"{PREFIX}/nodes", "View"))
     if ring["staged"]:
-        text = f"{'; '.join(ring['staged'][:3])}. Nothing of it is in force yet."
-        link = f"{ring_url}/change", "See the plan"
-        todos.append(Todo("warn", "Changes of the ring are staged", text, *link))
+        text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."
+        link = f"{ring_url}/change", "Review plan"
+        todos.append(Todo("warn", "Ring changes are staged", text, *link))
     return sorted(todos, key=lambda todo: todo.sign != "bad")
 
 
@@ -263,13 +269,13 @@ def here(
         count = int(account.headers.get("x-account-container-count", 0))
         stored = size(int(account.headers.get("x-account-bytes-used", 0)))
         text = f"{stored} in {count:,} bucket{'s' * (count != 1)}" if count else ""
-        summaries.append(ResourceSummary("Buckets", "buckets", text, "Store files"))
+        summaries.append(ResourceSummary("Buckets", "buckets", text, "Create bucket"))
     if compute:
         count, memory = compute["totalInstancesUsed"], compute["totalRAMUsed"]
         text = f"{count:,} with {memory:,} MB of memory" if count else ""
-        summaries.append(ResourceSummary("Servers", "servers", text, "Start one"))
+        summaries.append(ResourceSummary("Servers", "servers", text, "Create server"))
     if volumes:
         count, space = volumes["totalVolumesUsed"], volumes["totalGigabytesUsed"]
         text = f"{count:,} with {space:,} GB" if count else ""
-        summaries.append(ResourceSummary("Volumes", "volumes", text, "Make a disk"))
+        summaries.append(ResourceSummary("Volumes", "volumes", text, "Create volume"))
     return summaries

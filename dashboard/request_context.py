@@ -101,7 +101,7 @@ class PageRequest:
         try:
             self.form = parse_qs(raw.decode("utf-8", "replace"), max_num_fields=FIELDS_MAX)
         except ValueError:
-            raise Refused("TooMany", "A form has a few hundred fields at most.") from None
+            raise Refused("TooMany", "The form has too many fields.") from None
 
     def field(self, name: str) -> str:
         """Return a form field, or "" if it is missing or empty."""
@@ -209,12 +209,12 @@ def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
     if reply.status < 300:
         return reply
     if reply.status == 401:
-        raise Refused("LogIn", "Your log-in has ended.")
+        raise Refused("LogIn", "Your session has ended.")
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
     reason = reason_of(reply.body) or text.strip()[:500] or "no reason given"
     raise noted(
-        kind(str(reply.status), f"{service} answered {reply.status}: {reason}"), reply.headers
+        kind(str(reply.status), f"{service} returned {reply.status}: {reason}"), reply.headers
     )
 
 

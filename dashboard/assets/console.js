@@ -1,10 +1,10 @@
-// Theme before the first paint, times of the reader's own zone, copying, keys, selections. Everything here works without script as well.
+// Theme (applied before the first paint), local times, copy buttons, shortcuts and selections. Pages also work without JavaScript.
 const root = document.documentElement, themes = ["auto", "light", "dark"];
 const paint = (theme) => {
   if (theme === "auto") delete root.dataset.theme; else root.dataset.theme = theme;
   for (const one of document.querySelectorAll("[data-theme-switch]")) one.textContent = "Theme: " + theme;
 };
-const storage = (kind) => { // a browser that may keep nothing has none, or refuses it
+const storage = (kind) => { // storage may be missing or blocked by the browser
   const nothing = { getItem: () => null, setItem() {}, removeItem() {} };
   try { return window[kind] ?? nothing; } catch (error) { if (error.name === "SecurityError") return nothing; throw error; }
 };
@@ -25,7 +25,7 @@ const count = (list) => {
   list.querySelector(".bulk output").textContent = bytes ? size(bytes) : "";
   for (const one of list.querySelectorAll(".bulk button")) one.disabled = !chosen.length;
 };
-const lists = () => document.querySelectorAll(".list:has(.bulk)"); // readers select nothing
+const lists = () => document.querySelectorAll(".list:has(.bulk)"); // readers have no selection toolbar
 
 addEventListener("DOMContentLoaded", () => {
   paint(theme);
@@ -35,7 +35,7 @@ addEventListener("DOMContentLoaded", () => {
   }
   for (const one of document.querySelectorAll(".needs-script")) one.hidden = false;
 });
-const moment = (line) => { // of a volume's past, on a line whose end is now
+const moment = (line) => { // the restore time selected on a volume's timeline, which ends now
   const shown = line.form.querySelector("output"), back = Math.round((line.max - line.value) / 60);
   const at = new Date(Date.parse(`${line.dataset.begin}Z`) + 1000 * line.value);
   const ago = back < 1 ? "just now" : back < 120 ? `${back} min ago` : `${Math.round(back / 60)} h ago`;
@@ -43,7 +43,7 @@ const moment = (line) => { // of a volume's past, on a line whose end is now
 };
 addEventListener("input", (event) => { if (event.target.matches("[data-begin]")) moment(event.target); });
 addEventListener("pageshow", () => document.querySelectorAll("[data-begin]").forEach(moment));
-addEventListener("pageshow", () => lists().forEach(count)); // a browser that goes back keeps what was ticked
+addEventListener("pageshow", () => lists().forEach(count)); // back navigation preserves checked boxes
 addEventListener("click", (event) => {
   if (event.target.closest("[data-theme-switch]")) {
     theme = themes[(themes.indexOf(theme) + 1) % 3];
@@ -55,7 +55,7 @@ addEventListener("click", (event) => {
     const shown = [...copy.closest(".cmd").querySelectorAll("pre")].find((one) => one.offsetParent);
     const done = () => { copy.textContent = "Copied"; };
     if (navigator.clipboard) navigator.clipboard.writeText(shown.textContent).then(done);
-    else { getSelection().selectAllChildren(shown); if (document.execCommand("copy")) done(); } // a page that came by HTTP
+    else { getSelection().selectAllChildren(shown); if (document.execCommand("copy")) done(); } // fallback for pages served over plain HTTP
   }
   if (event.target.matches("[data-clear]")) {
     const list = event.target.closest(".list");
@@ -63,7 +63,7 @@ addEventListener("click", (event) => {
     count(list);
   }
 });
-// Keys change a closed list at each step: it is followed at Enter, and is as it was when it is left.
+// Arrow keys change a closed select at every step, so navigate only on Enter, and reset on blur.
 let stepping = false;
 addEventListener("keydown", (event) => {
   stepping = !event.altKey && !["Enter", " "].includes(event.key);
@@ -78,15 +78,15 @@ addEventListener("change", (event) => {
   if (event.target.closest("thead")) for (const one of list.querySelectorAll("tbody [type=checkbox]")) one.checked = event.target.checked;
   count(list);
 });
-const shownIn = () => document.body.dataset.mark; // what scripts send says for whom the page was made, as its forms do
-// WebKit keeps pages for the way back although it is told not to: they are seen again by the same log-in alone.
+const shownIn = () => document.body.dataset.mark; // script requests identify the page's session, as forms do
+// WebKit caches pages for back navigation despite no-store. Show them again only to the same session.
 addEventListener("pagehide", (event) => { if (event.persisted && shownIn()) document.body.hidden = true; });
 addEventListener("pageshow", async (event) => {
   if (!event.persisted || !shownIn()) return;
   const answer = await fetch(`${document.querySelector(".who").href}?shown_in=${shownIn()}`, { redirect: "manual" }).catch(() => null);
   if (answer?.ok) document.body.hidden = false; else location.replace(document.querySelector(".brand").href);
 });
-// Long work comes in steps, each with a page that tells how far it is; a moment is left for who wants to stop it.
+// Long operations run in steps, each with a progress page. A short delay lets the user stop them.
 addEventListener("DOMContentLoaded", () => {
   const form = document.querySelector("form[data-goes-on]");
   if (!form) return;
@@ -101,24 +101,24 @@ addEventListener("keydown", (event) => {
   if (event.timeStamp - went < 3000) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
   went = event.key === "g" ? event.timeStamp : -9999;
 });
-// A disk that is pointed at shows its part of the ring.
+// Hovering over a disk highlights its partitions.
 const light = (event) => {
   const name = event.target.closest?.("tr[data-dev]")?.dataset.dev;
   for (const one of document.querySelectorAll(".ring [data-dev]")) one.classList.toggle("on", one.dataset.dev === name);
 };
 addEventListener("pointerover", light);
-// What moves is fetched again while somebody looks, and nobody writes into it.
+// Refresh live sections while the page is visible and no field in them is being edited.
 const follow = async () => {
   const shown = document.querySelector("[data-live]");
   if (!shown || document.hidden || shown.contains(document.activeElement)) return;
   const answer = await fetch(location.href).catch(() => null);
   if (!answer?.ok) return;
-  if (answer.redirected) { location.reload(); return; } // the log-in has ended
+  if (answer.redirected) { location.reload(); return; } // the session has ended
   const found = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("live");
   if (found && !shown.contains(document.activeElement)) shown.replaceWith(found);
 };
 addEventListener("DOMContentLoaded", () => setInterval(follow, 2000));
-// A page on which something is under way comes anew, but not over what somebody fills in or marks, nor while he leaves it.
+// Reload a page with an operation in progress, unless the user is editing, selecting or navigating away.
 const changed = (one) => (one.options ? one.selectedIndex !== Math.max(0, [...one.options].findIndex((option) => option.defaultSelected))
   : one.type === "checkbox" ? one.checked !== one.defaultChecked : one.value !== one.defaultValue);
 const touched = new Set();

@@ -1,17 +1,17 @@
-// A server's serial line as scrolling text. Only the last line changes, and what a guest writes is never anything but text: it is not answered either.
+// Serial console as scrolling text. Only the last line changes. Guest output is treated as plain text, and terminal queries get no reply.
 const LINES_MAX = 2000, COLUMNS_MAX = 1000, SEQUENCE_MAX = 256, PIECE = 4096, REFUSED = 1008;
 const KEYS = { Enter: "\r", Backspace: "\x7f", Tab: "\t", Escape: "\x1b", ArrowUp: "\x1b[A", ArrowDown: "\x1b[B", ArrowRight: "\x1b[C", ArrowLeft: "\x1b[D", Home: "\x1b[H", End: "\x1b[F", Delete: "\x1b[3~" };
 const WHOLE = /^\x1b(\[[ -?]*[^ -?]|[\]PX^_].*(\x07|\x1b\\)|[ -/]+[^ -/]|[^ -/[\]PX^_])$/su; // sequences of ECMA-48
 
 export class Terminal {
-  ended = []; // lines that nobody has taken yet
+  ended = []; // completed lines that are not rendered yet
   line = [];
   column = 0;
   #sequence = "";
 
   write(text) {
     for (const one of text) {
-      if (one === "\n" || this.#sequence.length > SEQUENCE_MAX) this.#sequence = ""; // one without an end hides little
+      if (one === "\n" || this.#sequence.length > SEQUENCE_MAX) this.#sequence = ""; // limits the output that an unterminated sequence can hide
       if (this.#sequence || one === "\x1b") this.#escape(one);
       else if (one === "\n") this.#next();
       else if (one === "\r") this.column = 0;
@@ -36,7 +36,7 @@ export class Terminal {
     if (this.column === COLUMNS_MAX) this.#next();
   }
 
-  #escape(one) { // of all sequences, those with which shells edit a line
+  #escape(one) { // handles only the sequences that shells use for line editing
     this.#sequence += one;
     if (!WHOLE.test(this.#sequence)) return;
     const [, given, kind] = /^\x1b\[(\d*)(.)$/.exec(this.#sequence) ?? [];
@@ -77,14 +77,14 @@ const send = (text) => {
   for (let at = 0; at < bytes.length; at += PIECE) socket.send(bytes.subarray(at, at + PIECE));
   shown.scrollTop = shown.scrollHeight;
 };
-const sendTyped = (event) => { // letters come this way, whatever makes them: keys, a telephone, the clipboard
+const sendTyped = (event) => { // receives text from keyboards, on-screen keyboards and the clipboard
   if (event.isComposing) return;
   send(typed.value.replaceAll("\n", "\r"));
   typed.value = "";
 };
 const codeOf = ({ key, ctrlKey, altKey, shiftKey, metaKey }) => {
   if (altKey || metaKey) return undefined;
-  if (key === "Tab" && (shiftKey || lastKey === "Escape")) return undefined; // the ways out
+  if (key === "Tab" && (shiftKey || lastKey === "Escape")) return undefined; // these keys leave the terminal
   if (!ctrlKey) return KEYS[key];
   return !shiftKey && /^[a-uw-z[\\\]]$/i.test(key) ? String.fromCharCode(key.charCodeAt(0) & 31) : undefined; // Ctrl-V pastes
 };
@@ -100,13 +100,13 @@ socket.addEventListener("open", () => {
   typed.focus();
 });
 socket.addEventListener("close", (event) => {
-  state.textContent = `The line has ended${event.code === REFUSED ? ": the server is off, somebody else has its line, or your log-in is over" : ""}.`;
+  state.textContent = `Disconnected${event.code === REFUSED ? ": the server is stopped, another client is connected, or your session has ended" : ""}.`;
   state.className = "is off";
   again.hidden = false;
   if (document.activeElement === typed) shown.focus(); // not the button: the next Enter was meant for the guest
   typed.disabled = true;
 });
-addEventListener("pagehide", () => socket.close()); // a line speaks with one at a time
+addEventListener("pagehide", () => socket.close()); // the serial port accepts one client at a time
 typed.addEventListener("keydown", (event) => {
   const code = event.isComposing ? undefined : codeOf(event);
   lastKey = event.key;

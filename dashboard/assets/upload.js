@@ -1,5 +1,5 @@
-// Uploads from the page of a bucket: dropped or chosen, several at once, large files in parts.
-// What was cut off goes on where it was when the same is chosen again. The object store gets the bytes directly.
+// Uploads on the bucket page: dropped or selected files, in parallel, with multipart upload for large files.
+// An interrupted upload resumes when the same file is selected again. Data goes directly to the object store.
 const drop = document.getElementById("drop"), tray = document.getElementById("tray"), work = document.getElementById("work");
 const waiting = tray.querySelector("[role=alert]"), unreached = document.getElementById("unreached"), ofTab = storage("sessionStorage");
 const { place } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
@@ -11,7 +11,7 @@ let workers = 0, stopped = false, done = 0, failed = 0, known = 0, sent = 0, wan
 const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
 const start = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
 
-// -- requests: signed just before they are made, or ahead and again when that is refused
+// -- requests: signed on demand, or in advance and again if the signature is rejected
 
 let asked = [];
 const sign = (method, name, query = {}) => new Promise((resolve, reject) => {
@@ -24,19 +24,19 @@ const flush = async () => {
   try {
     const body = JSON.stringify(batch.map(({ method, name, query }) => ({ method, name, query })));
     let answer;
-    for (;;) { // everything waits while the log-in has ended, or is somebody else's or in another project
+    for (;;) { // wait while the session has ended or belongs to another user or project
       answer = await fetch(`${place}/sign?shown_in=${shownIn()}`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
       waiting.hidden = stopped || ![401, 409].includes(answer.status);
       if (waiting.hidden) break;
       await pause(2);
     }
-    if (!answer.ok) throw new Error(`the console answered ${answer.status}`);
+    if (!answer.ok) throw new Error(`the console returned ${answer.status}`);
     const urls = await answer.json();
     batch.forEach((one, index) => one.resolve(urls[index]));
   } catch (error) { for (const one of batch) one.reject(error); }
 };
 const once = (url, method, body, type, moved) => new Promise((resolve, reject) => {
-  if (stopped && method !== "DELETE") throw new Error("cancelled"); // while it waited for its signature, or its next try
+  if (stopped && method !== "DELETE") throw new Error("cancelled"); // cancelled while waiting for a signature or a retry
   const request = new XMLHttpRequest();
   going.add(request);
   request.open(method, url);
@@ -55,7 +55,7 @@ const ask = async (method, name, query, { body = null, type = "", moved, url = "
     try { return await once(url || await sign(method, name, query), method, body, type, moved); } catch (error) {
       moved?.(0);
       if (url && error.status === 403) return ask(method, name, query, { body, type, moved });
-      if (error.status === 0 && !stopped) { // browsers tell no reason
+      if (error.status === 0 && !stopped) { // browsers do not report the cause
         if (body instanceof Blob) await start(body, 1);
         unreached.hidden = false;
       }
@@ -67,10 +67,10 @@ const ask = async (method, name, query, { body = null, type = "", moved, url = "
 
 // -- one file
 
-// A tab remembers what it has stored until all is, with the tag that the store gave it.
+// The tab records each uploaded file and its ETag until the whole batch is complete.
 const memoryOf = ({ file, name }) => `upload ${place} ${name} ${file.size} ${file.lastModified}`;
 const remember = (one, tag) => {
-  try { ofTab.setItem(memoryOf(one), tag); } catch (error) { if (error.name !== "QuotaExceededError") throw error; } // the rest is sent again
+  try { ofTab.setItem(memoryOf(one), tag); } catch (error) { if (error.name !== "QuotaExceededError") throw error; } // unrecorded files are uploaded again
 };
 const isThere = async (one) => {
   const tag = ofTab.getItem(memoryOf(one));
@@ -78,7 +78,7 @@ const isThere = async (one) => {
   const answer = await ask("HEAD", one.name, {}).catch((error) => { if (!error.status) throw error; });
   return answer?.getResponseHeader("ETag") === tag;
 };
-const ahead = async (one) => { // small files are signed with the hundred that follow them, ten minutes before at most
+const ahead = async (one) => { // small files are signed in batches of 100, at most ten minutes in advance
   if (!(performance.now() < one.until)) for (const next of [one, ...files.slice(0, 99)]) {
     if (next.file.size > PART || performance.now() < next.until) continue;
     next.url = sign("PUT", next.name).catch(() => "");
@@ -86,13 +86,13 @@ const ahead = async (one) => { // small files are signed with the hundred that f
   }
   return one.url;
 };
-const typeOf = async (file) => { // text that does not say that it is UTF-8 is shown as something else to who follows a link
+const typeOf = async (file) => { // without a UTF-8 charset, browsers display linked text in the wrong encoding
   if (!file.type.startsWith("text/")) return file.type || "application/octet-stream";
   const text = new TextDecoder("utf-8").decode(await start(file, 65536), { stream: true });
   return /[^\0-\x7f]/.test(text) && !text.includes("\ufffd") ? `${file.type}; charset=utf-8` : file.type;
 };
 const store = async (one, moved) => {
-  if (one.error) throw new Error(`it cannot be read (${one.error.name})`);
+  if (one.error) throw new Error(`the file cannot be read (${one.error.name})`);
   const { file, name } = one, type = await typeOf(file);
   if (await isThere(one)) { moved(file.size); return; }
   if (file.size <= PART) { remember(one, (await ask("PUT", name, {}, { body: file, type, moved, url: await ahead(one) })).getResponseHeader("ETag")); return; }
@@ -115,7 +115,7 @@ const store = async (one, moved) => {
   const tell = () => moved([...bytes.values()].reduce((sum, one) => sum + one, 0));
   tell();
   const left = numbers.filter((number) => !there.has(number));
-  // All that is left of it is signed now, so that it needs no log-in any more.
+  // Sign all remaining requests now, so that the upload survives the end of the session.
   const early = (method, query) => sign(method, name, { ...query, uploadId: id }).catch(() => "");
   const urls = new Map(left.map((number) => [number, early("PUT", { partNumber: String(number) })])), toEnd = early("POST"), toCancel = early("DELETE");
   const next = async () => {
@@ -132,7 +132,7 @@ const store = async (one, moved) => {
   for (const end of ends) if (end.status === "rejected") throw end.reason;
   const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${there.get(number)}</ETag></Part>`).join("");
   const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", url: await toEnd });
-  if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not finish it");
+  if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not complete the upload");
   kept.removeItem(memory);
   remember(one, answer.responseXML.querySelector("ETag").textContent);
 };
@@ -171,22 +171,22 @@ const run = async () => {
   sum();
   if (workers || failed || stopped) return;
   for (const key of Object.keys(ofTab)) if (key.startsWith(`upload ${place} `)) ofTab.removeItem(key);
-  ofTab.setItem("uploaded", work.textContent); // for the page that shows them
+  ofTab.setItem("uploaded", work.textContent); // shown after the page reloads
   location.reload();
 };
 const add = (chosen) => {
-  if (!chosen.length) { if (!workers) work.textContent = "There are no files in it."; return; }
+  if (!chosen.length) { if (!workers) work.textContent = "The selection contains no files."; return; }
   stopped = false;
   tray.hidden = false;
-  for (const one of chosen) { files.push(one); wanted += one.file.size; } // more of them than a call takes arguments
+  for (const one of chosen) { files.push(one); wanted += one.file.size; } // spreading could exceed the argument limit
   known += chosen.length;
   for (let free = Math.min(AT_ONCE - workers, files.length); free > 0; free -= 1) run();
   sum();
 };
 
-// -- where files come from
+// -- file sources
 
-const below = async (entry, path) => { // what cannot be read fails in its turn, and keeps nothing else back
+const below = async (entry, path) => { // an unreadable entry fails on its own and does not block other files
   const name = path + entry.name, found = [];
   try {
     if (entry.isFile) return [{ file: await new Promise((resolve, reject) => { entry.file(resolve, reject); }), name }];
@@ -215,7 +215,7 @@ addEventListener("drop", async (event) => {
 work.textContent = ofTab.getItem("uploaded") ?? "";
 ofTab.removeItem("uploaded");
 tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const one of files.splice(0)) { known -= 1; wanted -= one.file.size; } for (const one of going) one.abort(); sum(); });
-// Uploads end with their page, so other pages open in another tab meanwhile. So do downloads, at which Firefox ends all requests as well.
+// Navigation aborts uploads, so links open in a new tab during an upload. So do downloads, because Firefox aborts requests on those too.
 const ways = document.querySelectorAll("a:not([target], [href^='#']), form[role=search]");
 for (const way of ways) way.addEventListener(way.href ? "click" : "submit", () => { way.target = workers ? "_blank" : ""; });
 addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });

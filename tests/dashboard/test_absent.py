@@ -59,18 +59,18 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
     assert page.values("//div[@id='keys']//dd/text()")[2:] == page.values(MENU)
     for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
         assert (response.status, response.values("//*[@role='alert']")) == (404, [])
-        assert "not offered here The page needs orchestration" in response.main
+        assert "not available This page requires orchestration" in response.main
         assert all("/identity/" in call for call in site.calls)
 
 
 def test_absent_service_is_not_reported_as_down(own_site: ConsoleSite) -> None:
     """The operator API is not served here. With only identity, no link leads to a missing page."""
     site, admin = own_site, Person(own_site)
-    assert "Not all is shown" in admin.get("/console/overview").main
+    assert "Some data is unavailable" in admin.get("/console/overview").main
     disable(site, admin, *NEEDS, "volumev3")
     page = admin.get("/console/overview")
     assert "Needs attention" not in page.main
-    assert page.values(MENU) == ["Overview", "Keys", "People", "Limits"]
+    assert page.values(MENU) == ["Overview", "Access keys", "Users", "Quotas"]
     assert page.values("//nav//h2/text()") == ["Storage", "Project"]
     for link in set(page.values("//a[starts-with(@href, '/')]/@href")):
         assert admin.get(link).status == 200
@@ -82,12 +82,12 @@ def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleSite) -> N
     places = "/console/servers", "/console/servers/new"
     for path in places:
         page = member.get(path)
-        assert "No machine of this cloud takes servers. Who runs it" in page.main
+        assert "No compute hosts are available. An administrator can add" in page.main
         assert page.values("//main//form | //main//a[contains(@href, '/new')]") == []
         assert "--without compute" in admin.get(path).main
     own_site.add_host()
     for path in places:
-        assert "No machine" not in member.get(path).main
+        assert "No compute hosts" not in member.get(path).main
         assert len(own_site.calls) <= 6
 
 
@@ -112,4 +112,4 @@ def test_error_page_links_administrators_to_traces(admin: Visitor) -> None:
     for path in ("/console/server/none", "/console/bucket/none"):
         page_trace, part = admin.get(path).values("//a[contains(@href, '/request')]/@href")
         until(partial(admin.get, page_trace), f"GET {path} took")
-        until(partial(admin.get, part), "answered 404")
+        until(partial(admin.get, part), "returned 404")

@@ -33,8 +33,8 @@ VIEWS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
 def create_bucket(page: Any, name: str) -> None:
     """Create a bucket through the form."""
     page.get_by_role("link", name="Buckets").first.click()
-    page.get_by_label("Name of a new bucket").fill(name)
-    page.get_by_role("button", name="Make a bucket").click()
+    page.get_by_label("Bucket name").fill(name)
+    page.get_by_role("button", name="Create bucket").click()
     page.wait_for_url(f"**/bucket/{name}")
 
 
@@ -77,11 +77,11 @@ def test_image_upload(page: Any, tmp_path: Path) -> None:
     (tmp_path / "disk").write_bytes(os.urandom(5 << 20))
     page.goto(page.url.replace("overview", "images/new"))
     page.locator("input[type=file]").set_input_files(tmp_path / "broken")
-    page.get_by_role("button", name="Upload it").click()
+    page.get_by_role("button", name="Upload").click()
     page.get_by_text("qcow2 version 0").wait_for()
     page.locator("input[type=file]").set_input_files(tmp_path / "disk")
-    page.get_by_role("button", name="Upload it").click()
-    page.get_by_role("link", name="Start a server").wait_for()
+    page.get_by_role("button", name="Upload").click()
+    page.get_by_role("link", name="Launch server").wait_for()
     page.get_by_role("link", name="Images").first.click()
     assert page.get_by_role("link", name="broken").count() == 0
 
@@ -145,7 +145,7 @@ def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> N
         lambda request: "done=1000" in (request.post_data or ""), timeout=60_000
     ):
         page.get_by_role("button", name="Delete", exact=True).click()
-    page.get_by_text("Nothing here yet").wait_for()
+    page.get_by_text("No objects yet").wait_for()
 
 
 def tab_to(page: Any, name: str) -> None:
@@ -165,7 +165,7 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     page.on("filechooser", lambda chooser: chooser.set_files(tmp_path / "notes.txt"))
     page.keyboard.type("gb")
     page.wait_for_url("**/console/buckets")
-    tab_to(page, "Name of a new bucket")
+    tab_to(page, "Bucket name")
     page.keyboard.type("by-keys\n")
     page.wait_for_url("**/bucket/by-keys")
     tab_to(page, "Upload files…")
@@ -174,12 +174,12 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     tab_to(page, "notes.txt")
     page.keyboard.press("Enter")
     page.wait_for_url("**/object?*")
-    tab_to(page, "Make a link")
+    tab_to(page, "Create link")
     page.keyboard.press("Enter")
     assert "X-Amz-Signature" in page.locator(".cmd pre").first.text_content()
     page.keyboard.type("gk")
     page.wait_for_url("**/console/keys")
-    tab_to(page, "Make a key for S3")
+    tab_to(page, "Create access key")
     page.keyboard.press("Enter")
     page.get_by_text("AWS_SECRET_ACCESS_KEY").first.wait_for()
     page.keyboard.type("gp")
@@ -188,7 +188,7 @@ def test_main_flows_work_with_keyboard_only(page: Any, tmp_path: Path) -> None:
     page.keyboard.type("keyboarder\n")
     page.get_by_role("heading", name="keyboarder can log in now").wait_for()
     page.keyboard.type("gl")
-    page.get_by_role("heading", name="There is room in everything").wait_for()
+    page.get_by_role("heading", name="All resources are within quota").wait_for()
 
 
 def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) -> None:
@@ -199,7 +199,7 @@ def test_selection_can_be_deleted_with_keyboard_only(page: Any, tmp_path: Path) 
     page.locator("input[type=file][multiple]").set_input_files(files)
     page.get_by_label("Select a", exact=True).wait_for(timeout=60_000)
     page.get_by_label("Select a", exact=True).focus()
-    page.keyboard.press("Space")
+    page.keyboard.press("Capacity")
     assert page.get_by_text("1 selected").is_visible()
     page.get_by_role("button", name="Delete…").focus()
     page.keyboard.press("Enter")
@@ -225,14 +225,14 @@ def test_ring_page_shows_live_progress(page: Any, cloud: RunningCloud, tmp_path:
     disk.mkdir()
     page.keyboard.press("g")
     page.keyboard.press("r")
-    page.get_by_role("link", name="Change disks…").click()
+    page.get_by_role("link", name="Manage disks…").click()
     page.get_by_label("Directory").fill(str(disk))
-    page.get_by_role("button", name="Stage it").click()
+    page.get_by_role("button", name="Stage change").click()
     page.get_by_role("button", name="Apply").click()
     page.wait_for_url("**/console/ring")
     page.evaluate("window.loaded = 'once'")
-    page.get_by_role("heading", name="Moving", exact=True).wait_for(timeout=60_000)
-    page.get_by_role("heading", name="have their 3 copies").wait_for(timeout=180_000)
+    page.get_by_role("heading", name="Rebalancing", exact=True).wait_for(timeout=60_000)
+    page.get_by_role("heading", name="have their 3 replicas").wait_for(timeout=180_000)
     assert page.evaluate("window.loaded") == "once"
 
 
@@ -248,9 +248,9 @@ def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> N
     top = bucket_url.partition("/console")[0]
     page.goto(f"{top}/console/networks")
     page.get_by_label("Name", exact=True).fill("looks")
-    page.get_by_role("button", name="Make a network").click()
+    page.get_by_role("button", name="Create network").click()
     page.goto(f"{top}/console/volumes")
-    page.get_by_role("button", name="Make a volume").click()
+    page.get_by_role("button", name="Create volume").click()
     page.get_by_role("link", name="Attach").wait_for()
     assert page.get_by_text("None selected").first.is_visible()
     page.locator("tbody [type=checkbox]").first.check()
@@ -281,8 +281,8 @@ def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> N
 def test_back_button_does_not_resubmit_form(page: Any) -> None:
     """After logout, the back button also reveals no page content."""
     page.goto(page.url.replace("overview", "security-groups"))
-    page.get_by_label("Name of a new group").fill("once")
-    page.get_by_role("button", name="Make a group").click()
+    page.get_by_label("Group name").fill("once")
+    page.get_by_role("button", name="Create group").click()
     page.wait_for_url("**/security-group/*")
     page.go_back()
     page.go_forward()
@@ -301,9 +301,9 @@ def test_form_is_rejected_after_project_switch(page: Any) -> None:
     other.goto(page.url)
     other.get_by_label("Project", exact=True).select_option(label="demo")
     other.wait_for_url("**/console/overview")
-    page.get_by_label("Name of a new group").fill("astray")
-    page.get_by_role("button", name="Make a group").click()
-    page.get_by_text("you are admin in demo now").wait_for()
+    page.get_by_label("Group name").fill("astray")
+    page.get_by_role("button", name="Create group").click()
+    page.get_by_text("you are now admin in demo").wait_for()
     other.goto(other.url.replace("overview", "security-groups"))
     assert other.get_by_role("link", name="astray").count() == 0
 
@@ -331,7 +331,7 @@ def test_started_multipart_upload_needs_no_login(
         page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
     assert "X-Amz-Expires=86400" in last.value.url
     if end == "cancelled":
-        page.get_by_role("button", name="Cancel the rest").click()
+        page.get_by_role("button", name="Cancel remaining uploads").click()
         page.get_by_role("cell", name="cancelled").wait_for()
     else:
         page.wait_for_url("**/login?*", timeout=60_000)
@@ -382,7 +382,7 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
 
     page.route("**/sign?*", sign)
     page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
-    page.get_by_role("link", name="Log in to it again").wait_for()
+    page.get_by_role("link", name="Log in again").wait_for()
     browser.logged_in(page.context, cloud)
     page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
     cloud.run("aws", "s3", "cp", "s3://outlived/large", tmp_path / "back")

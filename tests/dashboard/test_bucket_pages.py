@@ -129,7 +129,7 @@ def test_bucket_names_are_global(site: ConsoleSite, admin: Person) -> None:
 def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
     """Covers overwritten and deleted objects with hostile names. Removal needs confirmation."""
     bucket = NewBucket(site, admin, "keeps")
-    assert "Old versions are kept" in admin.post(f"{bucket.place}/versions/keep").main
+    assert "Versioning is enabled" in admin.post(f"{bucket.place}/versions/keep").main
     for body in (b"first", b"second!"):
         assert bucket.swift_request("PUT", HOSTILE, body) == 201
     where = f"{bucket.place}/object?{urlencode({'name': HOSTILE})}"
@@ -140,11 +140,11 @@ def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
     assert len(versions_of(restored)) == 3
     assert bucket.swift_request("DELETE", HOSTILE) == 204
     gone = admin.get(where)
-    assert gone.main.count("Deleted. Versions of it are still here") == 1
+    assert gone.main.count("This object is deleted. Restore one of its versions") == 1
     assert gone.values("//img") == []
     listed = admin.get(f"{bucket.place}/versions")
     [mark] = listed.values("//input[@name='mark']/@value")
-    assert "None here." in admin.post(f"{bucket.place}/versions/undelete", mark=[mark]).main
+    assert "None found." in admin.post(f"{bucket.place}/versions/undelete", mark=[mark]).main
     assert "Size 5 bytes" in admin.get(where).main
     confirmation = admin.post(f"{bucket.place}/version/remove", **about)
     assert oldest in versions_of(admin.get(where))
@@ -154,21 +154,23 @@ def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
         )
     )
     assert oldest not in versions_of(admin.post(f"{bucket.place}/version/remove", **fields))
-    assert "no more are kept" in admin.post(f"{bucket.place}/versions/suspend").main
+    assert "Versioning is suspended" in admin.post(f"{bucket.place}/versions/suspend").main
 
 
 def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Person) -> None:
     """Existing objects are skipped, and the delete prompt mentions that it can be undone."""
     bucket = NewBucket(site, admin, "many-deleted")
-    assert "for good?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
+    assert "permanently?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
     admin.post(f"{bucket.place}/versions/keep")
-    assert "can bring back" in admin.post(f"{bucket.place}/delete", object=["000"]).main
+    assert (
+        "can restore deleted objects" in admin.post(f"{bucket.place}/delete", object=["000"]).main
+    )
     for number in range(103):
         bucket.swift_request("PUT", f"{number:03}", b"")
         if number != 50:
             bucket.swift_request("DELETE", f"{number:03}")
     first = admin.get(f"{bucket.place}/versions")
-    [further] = first.values("//a[text()='Look further']/@href")
+    [further] = first.values("//a[text()='Continue scanning']/@href")
     marks = first.values("//input[@name='mark']/@value")
     assert len(marks) == 100
     assert admin.get(further).values("//tbody//a/@title") == ["101", "102"]
@@ -184,13 +186,13 @@ def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> Non
         bucket.swift_request("PUT", name, b"")
     bucket.swift_request("DELETE", "a")
     [mark] = admin.get(f"{bucket.place}/versions").values("//input[@name='mark']/@value")
-    assert "page of versions" in admin.post(f"{bucket.place}/end").main
-    assert "brings them back: a." in admin.post(f"{bucket.place}/versions/purge", mark=mark).main
-    assert "None here" not in admin.get(f"{bucket.place}/versions").main
+    assert "Versions tab" in admin.post(f"{bucket.place}/end").main
+    assert "cannot be undone: a." in admin.post(f"{bucket.place}/versions/purge", mark=mark).main
+    assert "None found" not in admin.get(f"{bucket.place}/versions").main
     left = admin.post(f"{bucket.place}/versions/purge", mark=mark, sure="yes").main
-    assert "0 shown, 1 version looked through" in left
+    assert "0 shown, 1 version scanned" in left
     again = admin.post(f"{bucket.place}/versions/purge", mark=f"{mark.split()[0]} a b", sure="yes")
-    assert "is not deleted any more" in again.main
+    assert "is no longer deleted" in again.main
 
 
 def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin: Person) -> None:
@@ -205,7 +207,7 @@ def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin:
 def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> None:
     """Governance can be bypassed explicitly. Compliance needs confirmation and is final."""
     bucket = NewBucket(site, admin, "locks")
-    assert "keep old versions first" in admin.get(f"{bucket.place}/protection").main
+    assert "enable versioning first" in admin.get(f"{bucket.place}/protection").main
     admin.post(f"{bucket.place}/versions/keep")
     confirmation = admin.post(
         f"{bucket.place}/protection/lock", mode="GOVERNANCE", period="30", unit="Days"
@@ -223,13 +225,18 @@ def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> N
     assert admin.post(f"{version_path}/remove", **about, sure="yes").status == 400
     assert "Not retained" in admin.post(f"{version_path}/retain", **about, bypass="yes").main
     on_hold = admin.post(f"{version_path}/hold", **about, on="yes")
-    assert "cannot be removed while it is on hold" in on_hold.main
+    assert "cannot be deleted while it is on legal hold" in on_hold.main
     assert "No legal hold" in admin.post(f"{version_path}/hold", **about).main
     firm = {**about, "mode": "COMPLIANCE", "until": "2999-01-01"}
-    assert "not even an administrator" in admin.post(f"{version_path}/retain", **firm).main
+    assert "even by an administrator" in admin.post(f"{version_path}/retain", **firm).main
     assert "Not retained" in admin.get(f"{version_path}?{urlencode(about)}").main
     firm = admin.post(f"{version_path}/retain", **firm, sure="yes")
-    assert firm.values("//button[contains(., 'Remove') or contains(., 'End it')]") == []
+    assert (
+        firm.values(
+            "//button[contains(., 'Delete permanently') or contains(., 'Remove retention')]"
+        )
+        == []
+    )
     assert admin.post(f"{version_path}/retain", **about, bypass="yes").status == 400
 
 
@@ -239,17 +246,17 @@ def test_bucket_can_be_made_public_and_private(site: ConsoleSite, admin: Person)
     for name in ("public/a", "public/b", "secret"):
         bucket.swift_request("PUT", name, b"")
     confirmation = admin.post(f"{bucket.place}/access/open", below="public/")
-    assert "That is 2 objects now" in confirmation.main
+    assert "This affects 2 objects" in confirmation.main
     assert bucket.read_anonymously("public/a") == 403
     opened = admin.post(f"{bucket.place}/access/open", below="public/", sure="yes")
-    assert "Everybody may read what begins with “public/”." in opened.main
+    assert "Everyone may read objects with the prefix “public/”." in opened.main
     assert [bucket.read_anonymously(name) for name in ("public/a", "secret")] == [200, 403]
-    assert "That is 3 objects now" in admin.post(f"{bucket.place}/access/open").main
+    assert "This affects 3 objects" in admin.post(f"{bucket.place}/access/open").main
     blocked = admin.post(f"{bucket.place}/access/block")
-    assert "Only the people of admin may use it." in blocked.main
-    assert blocked.values("//button[contains(., 'Make it public')]") == []
+    assert "Only members of admin have access." in blocked.main
+    assert blocked.values("//button[contains(., 'Make public')]") == []
     assert bucket.read_anonymously("public/a") == 403
-    assert "again at once" in admin.post(f"{bucket.place}/access/unblock").main
+    assert "again immediately" in admin.post(f"{bucket.place}/access/unblock").main
     again = admin.post(f"{bucket.place}/access/unblock", sure="yes")
     assert bucket.read_anonymously("public/a") == 200
     [statement] = again.values("//button[@name='statement']/@value")
@@ -266,10 +273,10 @@ def test_blocking_public_access_overrides_container_acl(site: ConsoleSite, admin
     where = f"/v1/AUTH_{'a' * 32}/{bucket.name}"
     site.run(site.objects.call("POST", where, headers=headers))
     assert bucket.read_anonymously("a") == 200
-    assert "Everybody may read, list names here" in admin.get(f"{bucket.place}/access").main
+    assert "Everyone may read, list (container ACL)" in admin.get(f"{bucket.place}/access").main
     blocked = admin.post(f"{bucket.place}/access/block").main
     assert bucket.read_anonymously("a") == 403
-    assert "the people of project other" in blocked
+    assert "members of project other" in blocked
 
 
 def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) -> None:
@@ -280,7 +287,7 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) 
     assert "Not saved yet" in drafted.main
     assert json.loads(text)["Statement"][0]["Action"] == "s3:PutObject"
     saved = admin.post(f"{bucket.place}/access/policy", policy=text.replace("\n", "\r\n"))
-    assert "project demo may write what begins with “in/”" in saved.main
+    assert "project demo may write objects with the prefix “in/”" in saved.main
     wrong = text.replace("s3:PutObject", "s3:PutNothing")
     refused = admin.post(f"{bucket.place}/access/policy", policy=wrong)
     assert refused.values("//p[@role='alert']/text()") == [
@@ -289,7 +296,7 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) 
     assert refused.values("//textarea/text()")[0].strip() == wrong.strip()
     broken = admin.post(f"{bucket.place}/access/policy", policy="{\n 'a': 1}")
     assert "(line 2: " in broken.main
-    assert "Only the people of admin" in admin.post(f"{bucket.place}/access/policy").main
+    assert "Only members of admin" in admin.post(f"{bucket.place}/access/policy").main
 
 
 def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Person) -> None:
@@ -300,21 +307,25 @@ def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Pers
         f"{path}/add", below="logs/", days="30", old_days="7", newest="3", uploads="1", sure="yes"
     )
     assert (
-        "old versions go after 7 days, but for the newest 3; unfinished uploads go after 1 day"
-        in first_page.main
+        "noncurrent versions expire after 7 days, except the newest 3; "
+        "incomplete uploads are aborted after 1 day" in first_page.main
     )
     bucket.swift_request("PUT", "logs/a", b"")
     confirmation = admin.post(f"{path}/add", below="logs/", days="1")
-    assert "deleted after 1 day? That is about 1 object now" in confirmation.main
+    assert "after 1 day? This affects about 1 object" in confirmation.main
     two = admin.post(f"{path}/add", old_days="5")
-    assert "marks of deletions go when nothing is left" in two.main
-    for wrong, message in {"x": "whole number", "0": "whole number", "": "Say what goes"}.items():
+    assert "expired delete markers are removed" in two.main
+    for wrong, message in {
+        "x": "positive integer",
+        "0": "positive integer",
+        "": "at least one action",
+    }.items():
         refused = admin.post(f"{path}/add", below="kept", days=wrong)
         assert message in refused.values("//p[@role='alert']/text()")[0]
         assert refused.values("//input[@name='below']/@value") == ["kept"]
     first, second = two.values("//input[@name='rule']/@value")
     assert "begins with" not in admin.post(f"{path}/remove", rule=[first]).values("//tbody")[0]
-    assert "None: everything stays" in admin.post(f"{path}/remove", rule=[second]).main
+    assert "No lifecycle rules" in admin.post(f"{path}/remove", rule=[second]).main
 
 
 def test_transition_rules_are_described_in_words() -> None:
@@ -328,9 +339,9 @@ def test_transition_rules_are_described_in_words() -> None:
         element("NoncurrentVersionTransition", *old),
     )
     assert rule_of(rule).does == [
-        "objects move to GLACIER_IR after 1 day",
-        "objects move to GLACIER_IR on 2030-01-01",
-        "old versions move to GLACIER_IR after 9 days, but for the newest 2",
+        "objects transition to GLACIER_IR after 1 day",
+        "objects transition to GLACIER_IR on 2030-01-01",
+        "noncurrent versions transition to GLACIER_IR after 9 days, except the newest 2",
     ]
 
 
@@ -361,17 +372,17 @@ def test_website_and_cors_settings(site: ConsoleSite, admin: Person) -> None:
     bucket = NewBucket(site, admin, "pages").place
     path = f"{bucket}/website"
     served = admin.post(f"{path}/serve", index="index.html", error="error.html")
-    assert "so visitors see an error" in served.main
+    assert "so visitors get an error" in served.main
     admin.post(f"{bucket}/access/open", sure="yes")
-    assert "so visitors see an error" not in admin.get(path).main
+    assert "so visitors get an error" not in admin.get(path).main
     assert "http://pages.s3-website.cloud.test:8080/" in served.values("//a/@href")
     refused = admin.post(f"{path}/serve", index="a/b")
     assert "not well formed" in refused.values("//p[@role='alert']/text()")[0]
     allowed = admin.post(f"{path}/allow", origin="https://app.example.org/", changes="yes")
     [rule] = allowed.values("//input[@name='rule']/@value")
     assert rule == "https://app.example.org may GET, HEAD, PUT, POST, DELETE"
-    assert "only signed links" in admin.post(f"{path}/forbid", rule=[rule]).main
-    assert "Not a website" in admin.post(f"{path}/end").main
+    assert "Only presigned URLs" in admin.post(f"{path}/forbid", rule=[rule]).main
+    assert "Website hosting is disabled" in admin.post(f"{path}/end").main
 
 
 def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person) -> None:
@@ -390,10 +401,10 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
     [only] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
     reader = Person(site, "rita", add_colleague(admin, "rita", "reader"))
     about = "/object?name=a"
-    assert "an administrator can make for you" in reader.get(bucket.place + about).main
-    assert "An administrator can make it" in reader.get(f"{bucket.place}/versions").main
+    assert "an administrator can create for you" in reader.get(bucket.place + about).main
+    assert "An administrator can create one" in reader.get(f"{bucket.place}/versions").main
     keys = reader.get("/console/keys")
-    assert "An administrator can make one for you" in keys.main
+    assert "An administrator can create one for you" in keys.main
     assert keys.values("//form[@action='/console/keys']") == []
     headers = {"x-auth-token": reader.token, "x-subject-token": reader.token}
     validation = site.run(
@@ -440,7 +451,7 @@ def test_object_page_renders_if_preview_fails(site: ConsoleSite, admin: Person) 
         page = admin.get(f"{bucket.place}/object?name=a.txt")
     finally:
         site.objects.cut_off = ""
-    assert (page.status, "cannot be read now" in page.main, "5 bytes" in page.main) == (
+    assert (page.status, "Could not load the preview" in page.main, "5 bytes" in page.main) == (
         200,
         True,
         True,

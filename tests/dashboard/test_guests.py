@@ -102,10 +102,10 @@ def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, server
         terminal = page.get_by_role("log").filter(has_text="2500 3rd")
         assert terminal.text_content().count("\n") == 2000
         visitor.post(f"{server_path}/stop")
-        page.get_by_text("The line has ended").wait_for()
+        page.get_by_text("Disconnected").wait_for()
         until(lambda: visitor.get(server_path), "Stopped")
-        page.get_by_role("link", name="Connect again").click()
-        page.get_by_text("This one: stopped").wait_for()
+        page.get_by_role("link", name="Reconnect").click()
+        page.get_by_text("Current state: stopped").wait_for()
     assert complaints == []
 
 
@@ -123,10 +123,10 @@ def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -
     server_path = visitor.post("/console/servers", name="web", **fields).path
     running = until(lambda: visitor.get(server_path), "Running")
     assert "172.24." in running.main
-    assert "Reachable from outside" not in running.main
+    assert "Associate floating IP" not in running.main
     assert "console.js" in visitor.get(f"{server_path}/screen").text
     image = visitor.post(f"{server_path}/image", name="web as it is").path
-    assert "Start a server" in until(lambda: visitor.get(image), "Ready").main
+    assert "Launch server" in until(lambda: visitor.get(image), "Ready").main
     visitor.post("/console/volumes", name="data", size="1")
     page = until(lambda: visitor.get("/console/volumes"), "data available")
     [data] = page.values("//tr[contains(., 'data')]//input[@name='volume']/@value")

@@ -41,7 +41,7 @@ def test_image_import_from_url(site: ConsoleSite, admin: Person) -> None:
     web.close()
     assert len(site.calls) <= API_CALLS_MAX
     assert page.values("//h1/text()") == ["debian 12"]
-    [start] = page.values("//a[text()='Start a server']/@href")
+    [start] = page.values("//a[text()='Launch server']/@href")
     assert start == f"/console/servers/new?image={image_path.rpartition('/')[2]}"
     assert "debian 12 Ready 4.10 KB" in admin.get("/console/images").main
     assert len(site.calls) <= API_CALLS_MAX
@@ -50,12 +50,12 @@ def test_image_import_from_url(site: ConsoleSite, admin: Person) -> None:
 def test_failed_url_import_shows_error(admin: Person) -> None:
     """Immediate errors appear next to the form, and later ones on the image's page."""
     refused = admin.post("/console/images", url="http://example.org/disk", name="unknown")
-    assert "choose it" in refused.values("//p[@role='alert']/text()")[0]
+    assert "Select a format" in refused.values("//p[@role='alert']/text()")[0]
     refused = admin.post("/console/images", url="file:///etc/passwd", format="raw", name="secret")
     assert refused.values("//input[@name='url']/@value") == ["file:///etc/passwd"]
     assert "secret" not in admin.get("/console/images").main
     image_path = admin.post("/console/images", url="http://does-not.invalid/a.raw").path
-    assert "cannot be found" in admin.until(image_path, "Its bytes could not be had").main
+    assert "cannot be found" in admin.until(image_path, "The image import failed").main
 
 
 def test_image_upload_from_file(site: ConsoleSite, admin: Person) -> None:
@@ -63,7 +63,7 @@ def test_image_upload_from_file(site: ConsoleSite, admin: Person) -> None:
     image_path = uploaded(admin, "own")
     assert "Ready" in admin.get(image_path).main
     queued = admin.post("/console/images", name="wrong", format="qcow2").path
-    assert "have not come yet" in admin.get(queued).main
+    assert "has no data" in admin.get(queued).main
     refused = admin.put(f"{queued}/file", bytes(512))
     assert refused.status == 415
     assert "qcow2" in refused.text
@@ -73,11 +73,11 @@ def test_image_sharing(site: ConsoleSite, admin: Person) -> None:
     """An image is offered to a project by name, accepted there, and then unshared."""
     image_path = uploaded(admin, "shared")
     unknown = admin.post(f"{image_path}/share", project="nowhere")
-    assert "No project named nowhere" in unknown.values("//p[@role='alert']/text()")[0]
-    assert "demo not answered" in admin.post(f"{image_path}/share", project="demo").main
+    assert "Project nowhere was not found" in unknown.values("//p[@role='alert']/text()")[0]
+    assert "demo pending" in admin.post(f"{image_path}/share", project="demo").main
     demo = Person(site, "demo", "demo")
-    assert "Offered to demo" in demo.get("/console/images").main
-    assert "Offered to demo" in demo.get(image_path).main
+    assert "Shared with demo" in demo.get("/console/images").main
+    assert "Shared with demo" in demo.get(image_path).main
     demo.post(f"{image_path}/accept")
     assert "shared with you" in demo.get("/console/images").main
     assert demo.get(image_path).values("//button[text()='Delete…']") == []
@@ -98,7 +98,7 @@ def test_resources_created_from_image_are_listed(site: ConsoleSite, admin: Perso
     assert "grown volume" in admin.until(image_path, "grown").main
     confirmation = admin.post("/console/images/delete", image=[image])
     assert (
-        "Delete this image for good? base volume grown began from it, and stays"
+        "Delete this image permanently? base volume grown was created from it and is not deleted"
         in confirmation.main
     )
     assert "base" not in admin.post("/console/images/delete", image=[image], sure="yes").main
@@ -123,5 +123,5 @@ def test_failed_import_is_distinguished_from_pending() -> None:
     image = {"status": "queued", "os_glance_failed_import": "", "os_glance_import_task": "t"}
     assert state_of(image).passing
     assert state_of({"status": "queued", "os_glance_failed_import": "ring"}).word == "Failed"
-    assert state_of({"status": "queued"}).word == "Empty"
+    assert state_of({"status": "queued"}).word == "Queued"
     assert state_of({"status": "killed"}).sign == "bad"

@@ -42,7 +42,7 @@ def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
     admin.post("/console/volumes", snapshot=snapshot)
     until(lambda: admin.get("/console/volumes"), "before available 1 GB")
     confirmation = admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot])
-    assert "Delete this snapshot for good? before" in confirmation.main
+    assert "Delete this snapshot permanently? before" in confirmation.main
     admin.post("/console/volumes/delete", kind="snapshot", snapshot=[snapshot], sure="yes")
     chosen = admin.get("/console/volumes").values("//input[@name='volume']/@value")
     assert len(chosen) == 2
@@ -83,10 +83,10 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleSite) -> None:
         assert "already exists" not in again.values("//p[@role='alert']/text()")[0]
     created = admin.post("/console/servers", name="web", **fields)
     assert created.path.startswith("/console/server/")
-    failed_page = admin.until(created.path, "It could not be started")
+    failed_page = admin.until(created.path, "The server failed to start")
     assert "No valid host" in failed_page.main
     serial = admin.get(f"{created.path}/serial")
-    assert "Only a server that runs has one. This one: failed." in serial.main
+    assert "The serial console requires a running server. Current state: failed." in serial.main
     assert serial.values("//@data-line") == []
     server = created.path.rpartition("/")[2]
     assert "Delete this server" in admin.post("/console/servers/delete", server=[server]).main
@@ -143,6 +143,6 @@ def test_floating_ips_are_listed_first() -> None:
         {"addr": "192.0.2.7", "OS-EXT-IPS:type": "floating"},
     ]
     assert addresses_of({"addresses": {"own": ports}}) == [
-        ("192.0.2.7", "from outside"),
+        ("192.0.2.7", "floating IP"),
         ("10.0.0.2", "own"),
     ]

@@ -44,7 +44,7 @@ class Cloud:
         fields = {"name": "web", "image": image_id, "flavor": size, "network": self.own}
         self.server = self.admin.post("/console/servers", **fields).path.rpartition("/")[2]
         # There is no host.
-        self.admin.until(f"/console/server/{self.server}", "could not be started")
+        self.admin.until(f"/console/server/{self.server}", "failed to start")
         device = {"device_id": self.server, "device_owner": "compute:nova"}
         self.port = self.make("port", network_id=self.own, **device)
 
@@ -127,9 +127,9 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert cloud.admin.post(f"/console/address/{address}").values("//tbody//a/text()") == []
     confirmation = cloud.admin.post("/console/addresses/delete", address=[address])
-    assert "Delete this address for good? 192.0.2." in confirmation.main
+    assert "Delete this address permanently? 192.0.2." in confirmation.main
     left = cloud.admin.post("/console/addresses/delete", address=[address], sure="yes")
-    assert "No addresses" in left.main
+    assert "No floating IPs" in left.main
 
 
 def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
@@ -154,17 +154,17 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
 
 
 def test_backup_is_restored_to_new_volume(cloud: Cloud) -> None:
-    assert "There is no volume to copy yet" in cloud.admin.get("/console/backups").main
+    assert "There are no volumes to back up" in cloud.admin.get("/console/backups").main
     cloud.admin.post("/console/volumes", name="data", size="1")
     page = cloud.admin.until("/console/volumes", "data available")
     [volume] = page.values("//input[@name='volume']/@value")
     cloud.admin.post("/console/backups", volume=volume, name="monday")
-    page = cloud.admin.until("/console/backups", "Make a volume")
+    page = cloud.admin.until("/console/backups", "Create volume")
     assert len(cloud.site.calls) <= API_CALLS_MAX
     [backup] = page.values("//input[@name='backup']/@value")
     cloud.admin.post(f"/console/backup/{backup}/restore", name="monday restored")
     cloud.admin.until("/console/volumes", "monday restored available")
-    cloud.admin.until("/console/backups", "Make a volume")
+    cloud.admin.until("/console/backups", "Create volume")
     cloud.admin.post("/console/backups/delete", backup=[backup], sure="yes")
     cloud.admin.until("/console/backups", "No backups")
 
@@ -176,7 +176,7 @@ def test_rules_are_described_in_words() -> None:
         return {"protocol": protocol, "port_range_min": first, "port_range_max": last}
 
     cases = [("tcp", 22, 22), ("tcp", 22, 23), ("udp", 53, 53), ("udp",), ("icmp",), (None,)]
-    words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "Everything"]
+    words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "All traffic"]
     assert [describe_rule(rule(*case)) for case in cases] == words
     other = {"remote_group_id": "g", "remote_ip_prefix": None, "ethertype": "IPv4"}
     assert whence(other, {}) == "servers in another group"

@@ -64,7 +64,7 @@ def test_waterfall_bars() -> None:
 @slow
 def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path) -> None:
     """Staging shows a plan, and errors appear next to the form."""
-    assert "have their 3 copies" in admin.get("/console/ring").main
+    assert "have their 3 replicas" in admin.get("/console/ring").main
     disk = tmp_path / "disk"
     missing = admin.post(
         "/console/ring/devices", directory=str(disk), node="", zone="2", weight="100"
@@ -75,14 +75,14 @@ def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path)
     disk.mkdir()
     page = admin.post("/console/ring/devices", directory=str(disk), node="", zone="2", weight="100")
     assert page.path == "/console/ring/change"
-    assert "copies would move" in page.values("//h1/text()")[0]
+    assert "replicas would move" in page.values("//h1/text()")[0]
     [staged] = page.values("//input[@name='staged']/@value")
     assert staged.startswith("add device")
     page = admin.post("/console/ring/device/0/weigh", weight="50")
     assert page.values("//td//input[@name='weight']/@value")[0] == "50"
     stale = admin.post("/console/ring/apply", staged=[staged])
     assert "differ from the plan you reviewed" in stale.main
-    assert admin.post("/console/ring/forget").values("//h1/text()") == ["Change disks"]
+    assert admin.post("/console/ring/forget").values("//h1/text()") == ["Manage disks"]
 
 
 @slow
@@ -97,7 +97,7 @@ def test_why_and_nodes(admin: Visitor) -> None:
     assert admin.get("/console/why?object=nowhere/a").status == 400
     assert "no such server" in admin.get("/console/why?server=none").main
     page = admin.get("/console/nodes")
-    assert "One machine runs this cloud" in page.main
+    assert "This cloud has one node" in page.main
     assert "noded" in page.values("//tbody//td[1]/text()")
 
 
@@ -136,7 +136,7 @@ def test_full_limits_are_reported() -> None:
     warnings = full([*limits, Limit("Disk space", 1, 100, "GB")])
     assert [(warning.sign, warning.title) for warning in warnings] == [
         ("bad", "Servers: none left"),
-        ("warn", "Memory: nearly all taken"),
+        ("warn", "Memory: quota nearly reached"),
     ]
     assert summary(None, len(warnings), "demo") == "2 items need attention"
 
@@ -150,17 +150,17 @@ def test_unavailable_disk_or_node_is_reported_once() -> None:
     ]
     ring: dict[str, Any] = {"partitions": 1024, "copies": 3, "missing": 0, "out_of_reach": 0}
     ring |= {"change": None, "staged": [], "devices": devices}
-    assert headline(ring) == "All 1,024 partitions have their 3 copies"
+    assert headline(ring) == "All 1,024 partitions have their 3 replicas"
     ring["missing"] = 7
     repairing = todos_of({"ring": ring, "health": {"findings": []}})
-    assert [todo.title for todo in repairing] == ["7 of 1,024 partitions lack a copy"]
+    assert [todo.title for todo in repairing] == ["7 of 1,024 partitions are missing a replica"]
     devices[3] |= {"state": "silent", "missing": 7}
-    assert headline(ring) == "7 of 1,024 partitions lack a copy: oak-1 is away"
+    assert headline(ring) == "7 of 1,024 partitions are missing a replica: oak-1 is offline"
     findings = [{"name": "node oak", "good": False, "text": "does not answer", "note": False}]
     cloud = {"ring": ring, "health": {"findings": findings}}
-    assert [item.title for item in todos_of(cloud)] == ["Disk oak-1 does not answer", "node oak"]
+    assert [item.title for item in todos_of(cloud)] == ["Disk oak-1: offline", "node oak"]
     devices[2] |= {"state": "silent", "missing": 5}
-    assert [item.title for item in todos_of(cloud)] == ["Node oak is away"]
+    assert [item.title for item in todos_of(cloud)] == ["Node oak is offline"]
 
 
 def test_space_chart_extends_to_projected_full_time() -> None:

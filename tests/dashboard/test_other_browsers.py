@@ -143,7 +143,7 @@ def test_a_cancelled_upload_leaves_no_parts(page: Any, cloud: RunningCloud, tmp_
     (tmp_path / "large").write_bytes(os.urandom(17 << 20))
 
     def cancel(route: Any) -> None:
-        page.get_by_role("button", name="Cancel the rest").click()
+        page.get_by_role("button", name="Cancel remaining uploads").click()
         route.abort()
 
     page.route("**/*partNumber=2*", cancel)
@@ -178,7 +178,7 @@ def test_failed_upload_stays_visible(page: Any, tmp_path: Path) -> None:
     """It stays despite many later uploads. An empty folder also gets a message."""
     create_bucket(page, "in-sight")
     page.locator(FILES).dispatch_event("change")
-    page.get_by_text("There are no files in it.").wait_for()
+    page.get_by_text("The selection contains no files.").wait_for()
     files = [tmp_path / f"{number:03}" for number in range(120)]
     for file in files:
         file.touch()
@@ -200,7 +200,7 @@ def test_unreadable_file_does_not_block_folder_upload(page: Any, tmp_path: Path)
     for kind in ("dragEnter", "dragOver", "drop"):
         session.send("Input.dispatchDragEvent", {"type": kind, "x": 600, "y": 400, "data": data})
     page.get_by_text("1 of 2 stored, 1 failed", exact=True).wait_for()
-    assert "it cannot be read" in page.locator("#tray .bad").text_content()
+    assert "the file cannot be read" in page.locator("#tray .bad").text_content()
 
 
 @pytest.mark.long
@@ -234,10 +234,10 @@ def test_cached_page_is_shown_only_to_same_login(page: Any) -> None:
 @pytest.mark.long
 def test_form_can_be_resubmitted_after_new_login(page: Any, cloud: RunningCloud) -> None:
     page.goto(page.url.replace("overview", "security-groups"))
-    page.get_by_label("Name of a new group").fill("outlived")
+    page.get_by_label("Group name").fill("outlived")
     page.context.clear_cookies()
-    page.get_by_role("button", name="Make a group").click()
-    page.get_by_role("link", name="log in in another tab").wait_for()
+    page.get_by_role("button", name="Create group").click()
+    page.get_by_role("link", name="log in from another tab").wait_for()
     browser.logged_in(page.context, cloud)
     page.reload()
     page.get_by_role("heading", name="outlived").wait_for()

@@ -33,7 +33,7 @@ def test_bucket_lifecycle(admin: Visitor) -> None:
     """Covers create, upload, view, download, share and delete, with a hostile name."""
     refused = admin.post("/console/buckets", name="No_Good")
     assert refused.status == 400
-    assert "small letters" in refused.main
+    assert "lowercase letters" in refused.main
     assert refused.values("//input[@name='name']/@value") == ["No_Good"]
     bucket = "/console/bucket/pictures"
     assert admin.post("/console/buckets", name="pictures").path == bucket
@@ -53,11 +53,11 @@ def test_bucket_lifecycle(admin: Visitor) -> None:
     with urlopen(shared.values("//pre/text()")[0], timeout=60) as response:
         assert response.read() == b"hello"
     full = admin.post(f"{bucket}/end")
-    assert (full.status, "still holds objects" in full.main) == (400, True)
+    assert (full.status, "is not empty" in full.main) == (400, True)
     confirmation = admin.post(f"{bucket}/delete", folder=["a b/"])
     assert "a b/" in confirmation.main
     assert admin.get(bucket).values("//tbody//a[@class='name']/text()") == ["a b/"]
-    assert "Nothing here yet" in admin.post(f"{bucket}/delete", folder=["a b/"], sure="yes").main
+    assert "No objects yet" in admin.post(f"{bucket}/delete", folder=["a b/"], sure="yes").main
     assert admin.post(f"{bucket}/end").path == "/console/buckets"
 
 
@@ -78,7 +78,7 @@ def test_object_preview_never_executes_content(admin: Visitor) -> None:
         assert page.values("//main//script | //img") == []
     long = page_of("text/plain", "x" * 100_000)
     assert long.values("//pre[@class='beginning']/text()") == ["x" * BEGINNING_BYTES]
-    assert "download it for the rest" in long.main
+    assert "The preview is truncated" in long.main
     [film] = page_of("video/mp4", "film").values("//video/@src")
     with urlopen(film, timeout=60) as response:
         assert response.read() == b"film"
@@ -116,7 +116,7 @@ def test_objects_are_listed_in_pages_of_100(admin: Visitor) -> None:
         urlopen(Request(url, b"", method="PUT"), timeout=60).close()
     first = admin.get("/console/bucket/many")
     assert len(first.values("//tbody/tr")) == 100
-    [following] = first.values("//a[text()='Next names']/@href")
+    [following] = first.values("//a[text()='Next objects']/@href")
     assert admin.get(following).values("//tbody//a[@class='name']/text()") == ["100"]
     begins = admin.get("/console/bucket/many?begins=03")
     assert len(begins.values("//tbody/tr")) == 10
@@ -168,10 +168,10 @@ def test_key_creation_and_deletion(admin: Visitor) -> None:
     assert access in page.text
     assert secret not in page.text
     confirmation = admin.post("/console/keys/delete", key=[access])
-    assert "Programs that use it are refused at once" in confirmation.main
-    assert "no other key" not in confirmation.main
+    assert "Applications lose access immediately" in confirmation.main
+    assert "no other access key" not in confirmation.main
     assert (
-        "no other key"
+        "no other access key"
         in admin.post("/console/keys/delete", key=page.values("//input[@name='key']/@value")).main
     )
     assert access not in admin.post("/console/keys/delete", key=[access], sure="yes").text
@@ -207,7 +207,7 @@ def test_anonymous_visitor_is_redirected_to_login(cloud: RunningCloud) -> None:
         login_page = anonymous.get(f"/console/login?next={quote(trap, safe='')}")
         assert login_page.values("//input[@name='next']/@value") == ["/console/overview"]
     wrong = anonymous.log_in("admin", "wrong")
-    assert "Name or password is wrong." in wrong.text
+    assert "Invalid user name or password." in wrong.text
     assert (wrong.status, wrong.values("//input[@name='name']/@value")) == (401, ["admin"])
     password = cloud.env["OS_PASSWORD"]
     fields = {"name": "admin", "password": password, "next": "/console/keys"}
@@ -301,7 +301,7 @@ def test_displayed_bucket_commands_work(admin: Visitor, cloud: RunningCloud) -> 
             cloud.run("bash", "-c", f"set -e\n{commands[at]}")
         return admin.get(page).main
 
-    assert "Old versions are kept" in work(f"{bucket_path}/versions", 0, 1)
+    assert "Versioning is enabled" in work(f"{bucket_path}/versions", 0, 1)
     for body in (b"1", b"2", b"3"):
         put(admin, name, "it's", body)
     versions = admin.get(f"{bucket_path}/object?name=it's").values(
@@ -312,12 +312,12 @@ def test_displayed_bucket_commands_work(admin: Visitor, cloud: RunningCloud) -> 
     work(versions[1], 2)
     listed = admin.get(f"{bucket_path}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
     assert len(listed) == 3  # One version was restored and one removed.
-    assert "Everybody may read what begins with “public/”" in work(f"{bucket_path}/access", 0)
-    assert "Only the people of admin may use it" in work(f"{bucket_path}/access", 1, 2)
-    assert "objects go after 30 days" in work(f"{bucket_path}/lifecycle")
+    assert "Everyone may read objects with the prefix “public/”" in work(f"{bucket_path}/access", 0)
+    assert "Only members of admin have access" in work(f"{bucket_path}/access", 1, 2)
+    assert "objects expire after 30 days" in work(f"{bucket_path}/lifecycle")
     assert "https://app.example.org GET, HEAD" in work(f"{bucket_path}/website")
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
-    assert "None here" in work(f"{bucket_path}/versions")
+    assert "None found" in work(f"{bucket_path}/versions")
 
 
 @pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
@@ -346,7 +346,7 @@ def test_commands_treat_object_names_literally(
     ] == [name] * 3
     admin.post(f"{bucket_path}/delete", object=[sent(name)], sure="yes")
     run(f"{bucket_path}/versions", "delete-object")
-    assert "None here" in admin.get(f"{bucket_path}/versions").main
+    assert "None found" in admin.get(f"{bucket_path}/versions").main
     admin.post(f"{bucket_path}/website/serve", index="index.html", error=name)
     run(f"{bucket_path}/website", "index.html")
     assert admin.get(f"{bucket_path}/website").values("//input[@name='error']/@value") == [name]

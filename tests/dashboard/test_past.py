@@ -64,7 +64,7 @@ def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
     [copy] = listed.values("//a[text()='before']/@href")
     assert site.run(first_letter(site, copy.rpartition("/")[2])) == b"a"
     assert "As of" in admin.get(copy).main
-    assert "a copy keeps snapshots alone" in admin.get(copy).main
+    assert "Clones support only snapshots" in admin.get(copy).main
     for fields in ({"begin": begin, "second": "9999999"}, {"begin": "x", "second": "1"}):
         refused = admin.post(f"/console/volume/{volume}/then", name="never", **fields)
         assert refused.values("//p[@role='alert']")
@@ -75,13 +75,13 @@ def test_volume_extend_snapshot_and_revert(site: ConsoleSite) -> None:
     admin = Person(site)
     volume = create_volume(site, admin, name="plain")
     volume_path = f"/console/volume/{volume}"
-    assert "keep snapshots alone" in admin.get(volume_path).main
+    assert "supports only snapshots" in admin.get(volume_path).main
     assert admin.post(f"{volume_path}/grow", size="1").status == 400
     admin.post(f"{volume_path}/grow", size="3")
     admin.until("/console/volumes", "plain available 3 GB")
     site.run(write(site, volume, b"a"))
     admin.post(f"{volume_path}/snapshot", name="monday")
-    page = admin.until(volume_path, "Go back to “monday”")
+    page = admin.until(volume_path, "Revert to “monday”")
     site.run(write(site, volume, b"b"))
     [snapshot] = page.values("//input[@name='snapshot']/@value")
     admin.post(f"{volume_path}/revert", snapshot=snapshot)

@@ -59,7 +59,7 @@ def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
     assert again.values("//section[@role='status']") == []
     assert again.main.count("ada") == 2  # One row per role.
     refused = admin.post("/console/people", name="ada", role="reader", password="other-secret")
-    assert "has an account already" in refused.values("//p[@role='alert']/text()")[0]
+    assert "already exists" in refused.values("//p[@role='alert']/text()")[0]
     set_by_admin = admin.post("/console/people", name="grace", role="reader", password="of-my-own")
     assert login_details(set_by_admin)["Password"] == "of-my-own"
 
@@ -90,9 +90,9 @@ def test_user_can_be_disabled_and_enabled(site: ConsoleSite, admin: Person) -> N
     """The user's page also resets the password."""
     old = add_colleague(admin, "margaret")
     user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
-    assert "Locked out" in admin.post(f"{user_path}/lock").main
+    assert "Disabled" in admin.post(f"{user_path}/lock").main
     assert "Log in" in Person(site, "margaret", old).get("/console/keys").text
-    assert "Can log in" in admin.post(f"{user_path}/unlock").main
+    assert "Enabled" in admin.post(f"{user_path}/unlock").main
     new = login_details(admin.post(f"{user_path}/password"))["Password"]
     assert "margaret" in Person(site, "margaret", new).get("/console/account").main
     user = user_path.rpartition("/")[2]
@@ -119,9 +119,12 @@ def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
     old = add_colleague(admin, "yuri")
     here, elsewhere = Person(site, "yuri", old), Person(site, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
-    assert "same way twice" in here.post("/console/account", **{**fields, "again": "x"}).main
-    assert "not your present" in here.post("/console/account", **{**fields, "old": "x"}).main
-    assert "new password holds" in here.post("/console/account", **fields).main
+    assert "do not match" in here.post("/console/account", **{**fields, "again": "x"}).main
+    assert (
+        "current password is incorrect"
+        in here.post("/console/account", **{**fields, "old": "x"}).main
+    )
+    assert "password was changed" in here.post("/console/account", **fields).main
     assert elsewhere.get("/console/account").path == "/console/login"
 
 
@@ -131,7 +134,7 @@ def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) 
     site.env.advance(91 * 86_400)
     person = Person(site, "alexei", "wrong")
     refused = person.log_in("alexei", password)
-    assert "Your password has run out" in refused.main
+    assert "Your password has expired" in refused.main
     [expired] = refused.values("//input[@name='expired']/@value")
     fields = {"name": "alexei", "expired": expired, "next": "/console/account"}
     wrong = person.post("/console/login", **fields, password="wrong", new="a new secret")
@@ -148,7 +151,7 @@ def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> No
     boss = Person(site, "boss", password)
     page = boss.get("/console/people")
     assert len(site.calls) <= API_CALLS_MAX
-    assert "Let somebody in" in page.main
+    assert "Add member" in page.main
     assert (
         login_details(boss.post("/console/people", name="svetlana", role="reader"))["Name"]
         == "svetlana"
@@ -166,8 +169,8 @@ def test_domain_manager_needs_no_project(site: ConsoleSite, admin: Person) -> No
     admin.post("/console/people/take", grant=grants, back="/console/people")
     site.run(_manage_domain(site, "steward"))
     steward = Person(site, "steward", password)
-    assert "You are in no project yet" in steward.get("/console/people").main
-    assert "people have an account" in steward.get("/console/users").main
+    assert "You are not a member of any project" in steward.get("/console/people").main
+    assert "users have an account" in steward.get("/console/users").main
     project_path = steward.post("/console/projects", name="gemini").path
     assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
@@ -184,8 +187,8 @@ async def _manage_domain(site: ConsoleSite, name: str) -> None:
 def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> None:
     """They see their projects and limits, but no other users and no forbidden forms."""
     member = Person(site, "plain", add_colleague(admin, "plain"))
-    assert "Administrators see here who else is" in member.get("/console/people").main
-    assert "Only who looks after people" in member.get("/console/users").main
+    assert "Administrators can view and add project members" in member.get("/console/people").main
+    assert "You do not have permission to list users" in member.get("/console/users").main
     projects = member.get("/console/projects")
     assert projects.values("//tbody//a/text()") == ["admin"]
     assert projects.values("//main//form") == []
@@ -220,17 +223,17 @@ def test_limits_can_be_changed(site: ConsoleSite, admin: Person) -> None:
         **fields,
         **changed,
     }
-    assert "Used up" not in page.main
+    assert "Quota reached" not in page.main
     used_up = admin.post(limits_path, **{**fields, **changed, "Objects.bytes": "0.000001"})
-    assert "Used up: size of objects" in used_up.main
+    assert "Quota reached: Object storage" in used_up.main
     for nonsense in ("many", "-3", "1e999", "nan"):
         refused = admin.post(limits_path, **{**fields, **changed, "Servers.cores": nonsense})
-        assert "a number, or nothing" in refused.values("//p[@role='alert']/text()")[0]
+        assert "enter a number, or leave empty" in refused.values("//p[@role='alert']/text()")[0]
 
 
 def test_application_credential_is_shown_as_clouds_yaml(site: ConsoleSite, admin: Person) -> None:
     """It has fewer roles than its creator, its secret is shown once, and it can be deleted."""
-    assert admin.post("/console/credentials", name="none", life="ever").status == 400
+    assert admin.post("/console/credentials", name="none", life="unlimited").status == 400
     created = admin.post("/console/credentials", name="backup", role=["reader"], life="a week")
     [text] = created.values("//section[@role='status']//pre[@class='c1']/text()")
     auth = yaml.safe_load(text)["clouds"]["ring"]["auth"]
@@ -246,11 +249,11 @@ def test_application_credential_is_shown_as_clouds_yaml(site: ConsoleSite, admin
 
 def test_heading_reports_exhausted_limits() -> None:
     cores = RESOURCES["Servers"][1]
-    assert heading([Limit(cores, 3, 20), Limit(cores, 5, -1)]) == "There is room in everything"
-    assert heading([Limit(cores, 16, 20)]) == "Nearly used up: processors"
-    assert heading([Limit(cores, 20, 20), Limit(cores, 16, 20)]) == "Used up: processors"
+    assert heading([Limit(cores, 3, 20), Limit(cores, 5, -1)]) == "All resources are within quota"
+    assert heading([Limit(cores, 16, 20)]) == "Quota nearly reached: vCPUs"
+    assert heading([Limit(cores, 20, 20), Limit(cores, 16, 20)]) == "Quota reached: vCPUs"
     # A limit of zero is intentional.
-    assert heading([Limit(cores, 0, 0)]) == "There is room in everything"
+    assert heading([Limit(cores, 0, 0)]) == "All resources are within quota"
 
 
 def test_common_roles_are_listed_first() -> None:
@@ -278,7 +281,7 @@ def test_identity_provider_can_be_managed(admin: Person) -> None:
     """One form creates a provider, protocol and mapping, all or none. Each has an edit page."""
     fields = {"name": "corp", "issuer": "https://login.test", "claim": "email", "groups": "a, b"}
     page = admin.post("/console/providers", **fields)
-    assert (page.path, "Its people can log in" in page.main) == ("/console/provider/corp", True)
+    assert (page.path, "Enabled" in page.main) == ("/console/provider/corp", True)
     assert page.values("//select[@name='mapping']/option[@selected]/text()") == ["corp"]
     duplicate = admin.post("/console/providers", **{**fields, "name": "other"})
     assert (
@@ -298,8 +301,8 @@ def test_identity_provider_can_be_managed(admin: Person) -> None:
     provider_path = "/console/provider/corp"
     changed = admin.post(f"{provider_path}/change", protocol="openid", mapping="second")
     assert changed.values("//select[@name='mapping']/option[@selected]/text()") == ["second"]
-    assert "nobody can log in" in admin.post(f"{provider_path}/remove", protocol="openid").main
-    assert "Closed" in admin.post(f"{provider_path}/close").main
+    assert "Users cannot log in" in admin.post(f"{provider_path}/remove", protocol="openid").main
+    assert "Disabled" in admin.post(f"{provider_path}/close").main
     admin.post("/console/providers/delete", kind="mapping", mapping=["corp", "second"], sure="yes")
     gone = admin.post("/console/providers/delete", kind="provider", provider=["corp"], sure="yes")
     assert gone.values("//a[@class='name']") == []
@@ -307,7 +310,7 @@ def test_identity_provider_can_be_managed(admin: Person) -> None:
 
 def test_members_cannot_see_providers(site: ConsoleSite, admin: Person) -> None:
     member = Person(site, "visitor", add_colleague(admin, "visitor"))
-    assert "Only who runs this cloud" in member.get("/console/providers").main
+    assert "Only administrators" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
 

@@ -46,22 +46,22 @@ def policy_of(*policy_statements: dict[str, Any]) -> str:
 @pytest.mark.parametrize(
     ("change", "sentence"),
     [
-        ({}, "Everybody may read anything here"),
-        ({"Effect": "Deny"}, "Everybody may never read anything here"),
-        ({"Principal": {"AWS": PROJECT}}, "project demo may read anything here"),
+        ({}, "Everyone may read all objects"),
+        ({"Effect": "Deny"}, "Everyone may not read all objects"),
+        ({"Principal": {"AWS": PROJECT}}, "project demo may read all objects"),
         (
             {"Principal": {"AWS": f"arn:aws:iam::{PROJECT}:user/sam"}, "Action": ["s3:DeleteObject", "s3:putobject"]},
-            "sam of project demo may write, delete anything here",
+            "sam of project demo may write, delete all objects",
         ),
         (
             {"Principal": {"AWS": f"arn:aws:iam::{PROJECT}:role/backup"}},
-            "role/backup of project demo may read anything here",
+            "role/backup of project demo may read all objects",
         ),
-        ({"Action": "s3:ListBucket", "Resource": PLACE}, "Everybody may list names in the bucket itself"),
-        ({"Action": "s3:*", "Resource": f"{PLACE}/a*"}, "Everybody may do everything with what begins with “a”"),
-        ({"Action": "s3:Get*", **NARROW}, "Everybody may use s3:Get* with anything here, under conditions"),
-        ({"Resource": f"{PLACE}/a?b*"}, "Everybody may read “a?b*”"),
-        ({"Principal": {"AWS": ["*", PROJECT]}}, "Everybody may read anything here"),
+        ({"Action": "s3:ListBucket", "Resource": PLACE}, "Everyone may list the bucket itself"),
+        ({"Action": "s3:*", "Resource": f"{PLACE}/a*"}, "Everyone may perform all actions on objects with the prefix “a”"),
+        ({"Action": "s3:Get*", **NARROW}, "Everyone may use s3:Get* with all objects, with conditions"),
+        ({"Resource": f"{PLACE}/a?b*"}, "Everyone may read “a?b*”"),
+        ({"Principal": {"AWS": ["*", PROJECT]}}, "Everyone may read all objects"),
     ],
 )  # fmt: skip
 def test_statement_is_described_in_words(change: dict[str, Any], sentence: str) -> None:
@@ -72,13 +72,13 @@ def test_acls_are_described_in_words() -> None:
     """Covers S3 and Swift ACLs, with anonymous access listed first."""
     grants = [("c" * 64, "WRITE"), ("AllUsers", "READ")]
     assert sentences(grants=grants, read=".r:*,.rlistings,x:*") == [
-        "Everybody may list names here, by its access control list",
-        "Everybody may read, list names here, by the list of the container",
-        "the project cccccccc… may write new objects here, by its access control list",
-        "the people of project x may read, list names here, by the list of the container",
+        "Everyone may list (bucket ACL)",
+        "Everyone may read, list (container ACL)",
+        "the project cccccccc… may write new objects (bucket ACL)",
+        "members of project x may read, list (container ACL)",
     ]
     blocked = lines_of(Rules(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
-    assert [line.who for line in blocked if not line.held_back] == ["the people of project x"]
+    assert [line.who for line in blocked if not line.held_back] == ["members of project x"]
 
 
 @pytest.mark.parametrize("blocked", [False, True])
@@ -103,7 +103,7 @@ def test_public_summary_matches_actual_access(given: list[dict[str, Any]], block
     lines = lines_of(rules, "pictures", {})
     is_open = decide(question, attributes, {}).allowed
     assert any(line.is_public for line in lines) == is_open
-    assert summary(lines, "own").startswith("Everybody") == is_open
+    assert summary(lines, "own").startswith("Everyone") == is_open
 
 
 def test_statements_can_be_added_and_removed() -> None:

@@ -46,7 +46,7 @@ def test_stack_lifecycle_through_console(site: ConsoleSite) -> None:
     assert "&lt;b&gt;two&lt;/b&gt;" in stack_page.text
     assert "<title>told</title>" in stack_page.text
     preview = person.post(f"{stack_path}/preview", parameters="word: three")
-    assert "What this would do" in preview.text
+    assert "Change preview" in preview.text
     assert preview.text.index(">told<") < preview.text.index(">kept<")
     person.post(f"{stack_path}/update", parameters="word: three")
     person.until(stack_path, "three")
@@ -75,11 +75,11 @@ def test_nested_stacks_are_linked_and_read_only(
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
     stack_path = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
     outer = person.until(stack_path, "app create complete")
-    assert "Change it" in outer.main
+    assert "Change password" in outer.main
     [link] = outer.values("//td/a/@href")
     inner = person.get(link)
     assert "OS::Heat::None" in inner.main
     assert stack_path in inner.values("//p[@class='crumbs']/a/@href")
-    assert "Change it" not in inner.main
+    assert "Change password" not in inner.main
     person.post("/console/stacks/delete", stack=stack_path.rpartition("/")[2], sure="yes")
-    assert "Change it" not in person.until(stack_path, "It is deleted").main
+    assert "Update stack" not in person.until(stack_path, "This stack is deleted").main

@@ -107,7 +107,7 @@ def test_server_metrics_page(site: ConsoleSite) -> None:
     person = Person(site, "demo", "demo")
     server = server_of(site, person)
     metrics_path = f"/console/server/{server}/measurements"
-    assert "Nothing was measured" in person.get(metrics_path).main
+    assert "No data for this period" in person.get(metrics_path).main
     measure(site, server, "cpu_util", 10, 90, 30)
     page = person.get(metrics_path)
     assert "30 %" in page.main
@@ -140,7 +140,7 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         ]
         metrics_path, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
         person.post("/console/buckets", name="pages")
-        assert "Nothing was measured" in person.get(metrics_path).main
+        assert "No data for this period" in person.get(metrics_path).main
         before = objects.traffic.of((f"AUTH_{project}", "pages")).requests
         assert before > 0  # The console uses the S3 API.
         auth_headers = {"x-auth-token": person.token}
@@ -164,7 +164,7 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         page = person.get(metrics_path).main
         assert "most 200 B/s" in page
         assert re.search("most 40. B/s", page)  # Includes a listing.
-        assert re.search(r"Requests a minute\s*up to [125]\b", page)
+        assert re.search(r"Requests per minute\s*up to [125]\b", page)
         assert person.get("/console/bucket/none/measurements").status == 404
 
 
@@ -192,7 +192,7 @@ def test_alarm_lifecycle_through_console(site: ConsoleSite) -> None:
 
 def test_usage_page_sums_a_month(site: ConsoleSite) -> None:
     person = Person(site, "demo", "demo")
-    assert "Nothing in this month" in person.get("/console/usage").main
+    assert "No usage in this month" in person.get("/console/usage").main
     server_of(site, person)
     assert "volume" in person.get("/console/usage").main
     for month in ("never", "9999-12", "0001-01"):

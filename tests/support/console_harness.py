@@ -71,7 +71,7 @@ def check_page(text: str) -> None:
     assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []
     if page.xpath("//nav") and page.xpath("//main//form[@method='post']"):
         asks_again = page.xpath(
-            "//title[starts-with(., 'Sure?')]"
+            "//title[starts-with(., 'Confirm')]"
         )  # A confirmation page follows one that already showed the command.
         assert asks_again or page.xpath("//*[@class='cmd']/pre")
         assert page.xpath("//form[@method='post'][not(input[@name='shown_in'])]") == []

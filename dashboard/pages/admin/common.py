@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from dashboard.request_context import PageRequest, raise_for_status
 
-SERVICE = "The operators' API"
+SERVICE = "The operator API"
 TOP = "/operate/v1"
 
 
@@ -21,15 +21,15 @@ class State(NamedTuple):
 
 AWAY = ("silent", "failed")
 STATES = {
-    "good": State("Good"),
-    "silent": State("Does not answer", "bad", "Others stand in until it is back, or replaced."),
-    "failed": State(
-        "Takes no writes", "bad", "Its disk has failed or is gone: mount it, or replace it."
-    ),
+    "good": State("Healthy"),
+    "silent": State("Offline", "bad", "Handoff disks are used until it is online or replaced."),
+    "failed": State("Failed", "bad", "The disk has failed or is not mounted. Mount or replace it."),
     "learning": State(
-        "Learns again", "move", "It may have forgotten something, and asks the others."
+        "Recovering",
+        "move",
+        "The disk may have lost data and is resynchronizing from other replicas.",
     ),
-    "full": State("Has hardly any room", "warn", "Delete something, or add a disk."),
+    "full": State("Nearly full", "warn", "Delete data, or add a disk."),
 }
 
 
@@ -75,15 +75,21 @@ def headline(ring: dict[str, Any]) -> str:
     change, missing, total = ring["change"], ring["missing"], f"{ring['partitions']:,}"
     away = absent(ring["devices"])
     if ring["out_of_reach"]:
-        return f"{ring['out_of_reach']:,} of {total} partitions cannot be reached"
+        return f"{ring['out_of_reach']:,} of {total} partitions are unavailable"
     if missing:
-        cause = f": {away[0].name} is away" if len(away) == 1 else ""
-        return f"{missing:,} of {total} partitions lack a copy{cause}"
+        cause = f": {away[0].name} is offline" if len(away) == 1 else ""
+        return f"{missing:,} of {total} partitions are missing a replica{cause}"
     if change is not None:
         count = change["copies_left"]
-        verb = "are held" if change["paused"] else "move back" if change["back"] else "are moving"
-        return f"{count:,} copies {verb}" if count else "The last copies arrive"
-    return f"All {total} partitions have their {ring['copies'] or 'full set of'} copies"
+        verb = (
+            "are paused"
+            if change["paused"]
+            else "are moving back"
+            if change["back"]
+            else "are moving"
+        )
+        return f"{count:,} replicas {verb}" if count else "The rebalance is finishing"
+    return f"All {total} partitions have their {ring['copies'] or 'full set of'} replicas"
 
 
 def fill(device: dict[str, Any]) -> float:

@@ -111,7 +111,7 @@ async def change_device(visit: PageRequest) -> Response:
         return await _staged(visit, "DELETE", path)
     if action == "replace":
         return await _staged(visit, "POST", f"{path}/replace", {})
-    raise Refused("BadAction", "There is no such action.")
+    raise Refused("BadAction", "Unknown action.")
 
 
 def _number(text: str) -> float | str:
@@ -134,6 +134,6 @@ async def steer(visit: PageRequest) -> Response:
             return await change(visit, error.message)
         return login.led(f"{PREFIX}/ring")
     if action not in STEERS:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     await call_api(visit, *STEERS[action])
     return login.led(f"{PREFIX}/ring" if action != "forget" else f"{PREFIX}/ring/change")

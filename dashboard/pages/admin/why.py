@@ -31,7 +31,7 @@ async def why(visit: PageRequest) -> Response:
             query = urlencode({"container": bucket, "name": name})
             explanation = await call_api(visit, "GET", f"/why/object?{query}")
         elif object_path:
-            message = "Give a bucket and a name, with a slash between them."
+            message = "Enter the object as BUCKET/NAME."
     except RingstackError as error:
         if error.code == "LogIn":
             raise

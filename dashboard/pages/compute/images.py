@@ -30,11 +30,11 @@ ENDINGS = {  # Disk format by file extension. Distributions use .img for qcow2.
 FORMATS = tuple(dict.fromkeys(ENDINGS.values()))
 STATES = {
     "active": State("Ready"),
-    "queued": State("Empty", "off"),
-    "saving": State("Coming", "move", passing=True),
-    "uploading": State("Coming", "move", passing=True),
-    "importing": State("Coming", "move", passing=True),
-    "deactivated": State("Withdrawn", "off"),
+    "queued": State("Queued", "off"),
+    "saving": State("Importing", "move", passing=True),
+    "uploading": State("Importing", "move", passing=True),
+    "importing": State("Importing", "move", passing=True),
+    "deactivated": State("Deactivated", "off"),
 }
 COPIED = re.compile(r"Copied (\d+) of (\d+) MiB")
 PROJECT = re.compile(r"[0-9a-f]{32}")
@@ -115,7 +115,7 @@ async def create_image(visit: PageRequest) -> Response:
     image_id = ""
     try:
         if kind not in FORMATS:
-            raise Refused("NoFormat", "The address does not tell the format: choose it.")
+            raise Refused("NoFormat", "Could not detect the format from the URL. Select a format.")
         body = {
             "name": visit.field("name") or name,
             "disk_format": kind,
@@ -215,7 +215,7 @@ async def act(visit: PageRequest) -> Response:
             change = {"op": "replace", "path": "/visibility", "value": visit.field("visibility")}
             await _call_api(visit, "PATCH", f"/{image_id}", [change])
         else:
-            raise NotFound("BadAction", "There is no such action.")
+            raise NotFound("BadAction", "Unknown action.")
     except NotFound:
         raise
     except Refused as error:
@@ -239,7 +239,7 @@ async def _project(visit: PageRequest, name_or_id: str) -> str:
         listed = await directory.ask("GET", f"/projects?{urlencode({'name': name_or_id})}")
         return str(listed["projects"][0]["id"])
     except (Refused, IndexError):
-        text = f"No project named {name_or_id} is known to you: ask its members for its id."
+        text = f"Project {name_or_id} was not found among your projects. Enter its ID instead."
         raise Refused("NoProject", text) from None
 
 
@@ -255,7 +255,8 @@ async def delete(visit: PageRequest) -> Response:
             items.append((image_info["id"], image_info["name"] or image_info["id"]))
             users = await _users(visit, image_info["id"])
             hanging[image_info["id"]] = [
-                f"{kind} {resource['name'] or resource['id']} began from it, and stays"
+                f"{kind} {resource['name'] or resource['id']} was created from it and is "
+                "not deleted"
                 for kind, resources in users.items()
                 for resource in resources
             ]

@@ -49,8 +49,8 @@ STATES = {
     "SHUTOFF": State("Stopped", "off"),
     "BUILD": State("Starting", "move", passing=True),
     "ERROR": State("Failed", "bad"),
-    "REBOOT": State("Restarting", "move", passing=True),
-    "HARD_REBOOT": State("Restarting", "move", passing=True),
+    "REBOOT": State("Rebooting", "move", passing=True),
+    "HARD_REBOOT": State("Rebooting", "move", passing=True),
 }
 
 
@@ -71,7 +71,7 @@ def addresses_of(server: dict[str, Any]) -> list[tuple[str, str]]:
         for address in ports
     ]
     return [
-        (address, network if is_inside else "from outside")
+        (address, network if is_inside else "floating IP")
         for is_inside, address, network in sorted(addresses)
     ]
 
@@ -365,7 +365,7 @@ async def act(visit: PageRequest) -> Response:
             visit, "POST", f"/servers/{quote(server_id, safe='')}/action", ACTIONS[action]
         )
     else:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     return login.led(server_url(server_id))
 
 

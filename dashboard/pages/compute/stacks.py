@@ -50,7 +50,9 @@ def parse_parameters(text: str) -> dict[str, str]:
         if name and value:
             parameters[name] = value[0]
         elif name or value:
-            raise Refused("NoParameter", f"Line {number} of the parameters is not name: value.")
+            raise Refused(
+                "NoParameter", f"Line {number} of the parameters must have the form name: value."
+            )
     return parameters
 
 
@@ -138,7 +140,7 @@ async def act(visit: PageRequest) -> Response:
         elif action == "cancel":
             await call_api(visit, "POST", f"{path}/actions", {"cancel_update": None})
         else:
-            raise Refused("NoAction", "there is no such action")
+            raise Refused("NoAction", "Unknown action.")
     except Refused as error:
         if error.code == "LogIn":
             raise

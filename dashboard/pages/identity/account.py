@@ -21,10 +21,10 @@ async def change_password(visit: PageRequest) -> Response:
     """
     session, password = visit.session, visit.field("password")
     if password != visit.field("again"):
-        return await account(visit, "The new password was not written the same way twice.")
+        return await account(visit, "The new passwords do not match.")
     reply = await login.set_password(visit, session.user_id, visit.field("old"), password)
     if reply.status == 401:
-        return await account(visit, "That is not your present password.")
+        return await account(visit, "The current password is incorrect.")
     try:
         raise_for_status("The identity service", reply)
     except Refused as error:

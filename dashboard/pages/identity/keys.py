@@ -14,7 +14,7 @@ from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The identity service"
-LIVES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "ever": 0}
+LIVES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
 
 
 def _top(visit: PageRequest) -> str:
@@ -92,11 +92,11 @@ async def delete_key(visit: PageRequest) -> Response:
 
 
 async def _confirm_delete(visit: PageRequest, names: list[str]) -> Response:
-    warning = f"Programs that use it are refused at once: {', '.join(names)}."
+    warning = f"Applications lose access immediately: {', '.join(names)}."
     if not set(await _list_access_keys(visit)) - set(names):
-        warning += f" You have no other key to {visit.session.project_name}."
+        warning += f" You have no other access key for {visit.session.project_name}."
         if visit.session.is_admin:
-            warning += " For an administrator, ringstack env makes one when it is called again."
+            warning += " For administrators, the next ringstack env creates a new key."
     title = "Delete this key?" if len(names) == 1 else f"Delete these {len(names)} keys?"
     return await confirm(visit, title, warning, "Delete", f"{PREFIX}/keys")
 
@@ -110,7 +110,7 @@ async def create_credential(visit: PageRequest) -> Response:
     }
     try:
         if not credential_spec["roles"]:
-            raise Refused("NoRole", "Choose what it may do: without a role it would open nothing.")
+            raise Refused("NoRole", "Select at least one role.")
         if days:
             credential_spec["expires_at"] = f"{_after(visit, days)}Z"
         reply = await visit.ask(

@@ -22,11 +22,11 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each
 ROWS_MAX = 100
 GRANT = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
 ROLES = {
-    "member": "uses and changes all",
-    "reader": "looks only",
-    "manager": "as a member",
-    "admin": "runs the whole cloud",
-    "ResellerAdmin": "reaches the buckets of all projects",
+    "member": "read and write",
+    "reader": "read-only",
+    "manager": "same as member",
+    "admin": "administers the whole cloud",
+    "ResellerAdmin": "accesses the buckets of all projects",
 }
 
 
@@ -167,9 +167,7 @@ async def _add_person(
             raise
         return proof_of(visit, user, password)
     if visit.field("password"):
-        message = (
-            f"{name} has an account already, with a password of their own: leave that field empty."
-        )
+        message = f"User {name} already exists. Leave the password field empty."
         raise Refused("HasAccount", message)
     await _grant(directory, project["id"], "user", holder, role)
     return None
@@ -192,7 +190,7 @@ async def revoke_roles(visit: PageRequest) -> Response:
     """Revoke the selected role assignments and return to the originating page."""
     chosen = visit.form.get("grant", [])
     if not all(GRANT.fullmatch(grant_path) for grant_path in chosen):
-        raise Refused("BadGrant", "Roles on projects and domains are taken away here.")
+        raise Refused("BadGrant", "Only project and domain roles can be removed here.")
     directory = await directory_of(visit)
     await delete_each(chosen, lambda grant_path: directory.ask("DELETE", f"/{grant_path}"))
     return login.led(login.safe_redirect_target(visit.field("back")))

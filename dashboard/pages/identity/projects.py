@@ -34,11 +34,11 @@ class Resource(NamedTuple):
 RESOURCES = {
     "Servers": (
         Resource("instances", "Servers"),
-        Resource("cores", "Processors"),
+        Resource("cores", "vCPUs"),
         Resource("ram", "Memory", "GB", 1024),
     ),
     "Volumes": (
-        Resource("gigabytes", "Size of volumes", "GB"),
+        Resource("gigabytes", "Volume storage", "GB"),
         Resource("volumes", "Volumes"),
         Resource("snapshots", "Snapshots"),
         Resource("backups", "Backups"),
@@ -46,10 +46,10 @@ RESOURCES = {
     "Networks": (
         Resource("network", "Networks"),
         Resource("router", "Routers"),
-        Resource("floatingip", "Floating addresses"),
+        Resource("floatingip", "Floating IPs"),
         Resource("security_group", "Security groups"),
     ),
-    "Objects": (Resource("bytes", "Size of objects", "GB", GB),),
+    "Objects": (Resource("bytes", "Object storage", "GB", GB),),
 }
 PAGE_OF = {"Servers": "servers", "Volumes": "volumes", "Networks": "networks", "Objects": "buckets"}
 
@@ -98,8 +98,8 @@ def heading(limits: Sequence[Limit]) -> str:
     full = [limit.resource.label for limit in limits if limit.sign == "bad"]
     near = [limit.resource.label for limit in limits if limit.sign == "warn"]
     if full:
-        return f"Used up: {', '.join(full).lower()}"
-    return f"Nearly used up: {', '.join(near).lower()}" if near else "There is room in everything"
+        return f"Quota reached: {', '.join(full)}"
+    return f"Quota nearly reached: {', '.join(near)}" if near else "All resources are within quota"
 
 
 # -- Per-service quota APIs -----------------------------------------------------------------------
@@ -144,7 +144,7 @@ async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Lim
         else:
             path, _, name = _paths(project_id, visit.session.project_id)[service]
             quotas = raise_for_status(
-                f"The service of {service.lower()}", await visit.ask("GET", path)
+                f"The {service.lower()} service", await visit.ask("GET", path)
             ).body[name]
     except RingstackError as error:
         if error.code == "LogIn":
@@ -169,7 +169,7 @@ async def _set(
         return
     _, path, name = _paths(project_id, visit.session.project_id)[service]
     reply = await visit.ask("PUT", path, {name: new_limits})
-    raise_for_status(f"The service of {service.lower()}", reply)
+    raise_for_status(f"The {service.lower()} service", reply)
 
 
 # -- Pages ----------------------------------------------------------------------------------------
@@ -248,7 +248,7 @@ def _count(text: str, resource: Resource) -> int:
     except (ValueError, OverflowError):
         count = -2
     if count < -1:
-        raise Refused("BadLimit", f"{resource.label}: a number, or nothing for no limit.")
+        raise Refused("BadLimit", f"{resource.label}: enter a number, or leave empty for no limit.")
     return count
 
 

@@ -20,9 +20,9 @@ PLURAL = {"provider": "identity_providers", "mapping": "mappings"}
 PROTOCOL = "openid"
 FIELDS = ("name", "issuer", "claim", "groups")
 CLAIMS = {  # OpenID Connect claims that can serve as the user name.
-    "preferred_username": "the name they log in with there",
-    "email": "their e-mail address",
-    "sub": "the provider's own id for them",
+    "preferred_username": "User name",
+    "email": "Email address",
+    "sub": "Subject ID",
 }
 
 
@@ -139,7 +139,7 @@ async def change_provider(visit: PageRequest) -> Response:
         "remove": ("DELETE", protocol, None),
     }
     if action not in calls_by_action:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     return await _changed(visit, directory, "provider", *calls_by_action[action])
 
 
@@ -164,7 +164,7 @@ async def change_mapping(visit: PageRequest) -> Response:
     try:
         rules = msgspec.json.decode(visit.field("rules"))
     except msgspec.MsgspecError as error:
-        return await mapping(visit, f"That is no JSON: {error}")
+        return await mapping(visit, f"Invalid JSON: {error}")
     path = path_of("mapping", visit.place["mapping"])
     body = {"mapping": {"rules": rules}}
     return await _changed(visit, await directory_of(visit), "mapping", "PATCH", path, body)
@@ -200,7 +200,7 @@ async def delete(visit: PageRequest) -> Response:
     """Delete the selected providers or mappings after a confirmation."""
     kind = visit.field("kind")
     if kind not in PLURAL:
-        raise Refused("BadKind", "Providers and mappings are deleted here.")
+        raise Refused("BadKind", "Only identity providers and mappings can be deleted here.")
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
         items = [(name, name) for name in chosen]

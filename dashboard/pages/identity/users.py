@@ -113,7 +113,7 @@ async def change_user(visit: PageRequest) -> Response:
             return login.led(f"{PREFIX}/login")
         return await user(visit, proof_of(visit, body["user"], password))
     if action not in {"lock", "unlock"}:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     await directory.ask("PATCH", path, {"user": {"enabled": action == "unlock"}})
     return login.led(f"{PREFIX}/user/{quote(visit.place['user'], safe='')}")
 
@@ -156,7 +156,7 @@ async def change_group(visit: PageRequest) -> Response:
             return await group(visit, f"There is no user named {visit.field('name')}.")
         await directory.ask("PUT", f"{top}/users/{matches[0]['id']}")
     else:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     return login.led(f"{PREFIX}/group/{quote(visit.place['group'], safe='')}")
 
 
@@ -164,7 +164,7 @@ async def delete(visit: PageRequest) -> Response:
     """Delete the selected users or groups after a confirmation."""
     kind = visit.field("kind")
     if kind not in KINDS:
-        raise Refused("BadKind", "Users and groups are deleted here.")
+        raise Refused("BadKind", "Only users and groups can be deleted here.")
     chosen, directory = visit.form.get(kind, []), await directory_of(visit)
     if chosen and visit.field("sure") != "yes":
         bodies = [

@@ -132,7 +132,7 @@ async def create_network(visit: PageRequest) -> Response:
             raise
         message = error.message
         if network_id and (await visit.ask("DELETE", f"{TOP}/networks/{network_id}")).status >= 300:
-            message += " The network that was begun is still there."
+            message += " The partially created network still exists."
         return await networks(visit, message)
     return login.led(f"{PREFIX}/networks")
 

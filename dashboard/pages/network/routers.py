@@ -14,7 +14,7 @@ from dashboard.pages.network.networks import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
-OWNERS = {"network:router_interface": "router", "network:dhcp": "its address service"}
+OWNERS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
 
 
 async def network(visit: PageRequest) -> Response:
@@ -89,7 +89,7 @@ async def act(visit: PageRequest) -> Response:
             await call_api(visit, "DELETE", f"/routers/{name}")
             return login.led(f"{PREFIX}/networks/map")
         else:
-            raise NotFound("BadAction", "There is no such action.")
+            raise NotFound("BadAction", "Unknown action.")
     except NotFound:
         raise
     except Refused as error:

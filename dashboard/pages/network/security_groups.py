@@ -30,7 +30,7 @@ KINDS = {
     "Web (HTTPS)": RulePreset("tcp", 443),
     "Remote desktop": RulePreset("tcp", 3389),
     "Ping": RulePreset("icmp"),
-    "Everything": RulePreset(None),
+    "All traffic": RulePreset(None),
 }
 
 
@@ -192,7 +192,7 @@ async def act(visit: PageRequest) -> Response:
                 visit.form.get("server", []), lambda server_id: change(server_id, "remove")
             )
         else:
-            raise NotFound("BadAction", "There is no such action.")
+            raise NotFound("BadAction", "Unknown action.")
     except NotFound:
         raise
     except Refused as error:

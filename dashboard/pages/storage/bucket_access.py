@@ -20,9 +20,9 @@ from dashboard.request_context import PageRequest
 SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 ENFORCED = "BucketOwnerEnforced"
 TEMPLATES = {
-    "public": "Everybody reads",
-    "readers": "Another project reads",
-    "inbox": "Another project only writes",
+    "public": "Public read",
+    "readers": "Read access for another project",
+    "inbox": "Write-only access for another project",
 }
 
 
@@ -127,9 +127,7 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
         (project_id for project_id, name in names.items() if name == name_or_id), name_or_id
     )
     if not project:
-        raise Refused(
-            "NoProject", "Name the other project, by its id or by its name if you are in it."
-        )
+        raise Refused("NoProject", "Enter the other project's ID, or its name if you are a member.")
     objects = f"{ARN}{bucket}/{literal(below)}*"
     allowed: dict[str, Any] = {"Effect": "Allow", "Principal": {"AWS": project}}
     if template == "inbox":
@@ -159,7 +157,7 @@ async def change(visit: PageRequest) -> Response:
         return await _save(visit, bucket)
     action = actions.get(name)
     if action is None:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     question = await action(visit, bucket)
     return question or login.led(f"{bucket_url(bucket.name)}/access")
 
@@ -199,13 +197,14 @@ async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
     below = visit.field("below")
     if visit.field("sure") != "yes":
         count = await count_of(visit, bucket.name, below)
-        where = f"what begins with “{below}”" if below else f"all of {bucket.name}"
+        where = f"objects with the prefix “{below}”" if below else f"all objects in {bucket.name}"
         return await confirm(
             visit,
-            f"Let everybody read {where}?",
-            f"That is {count} now, and whatever is added later. Anybody on the network can read it without a log-in, "
-            "and copies that others make stay when you close it again.",
-            "Make it public",
+            f"Allow public read access to {where}?",
+            f"This affects {count} and all objects added later. They will be readable "
+            "without authentication, "
+            "and downloaded copies cannot be revoked.",
+            "Make public",
             f"{bucket_url(bucket.name)}/access",
         )
     await bucket.claim()
@@ -237,8 +236,8 @@ async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
         return await confirm(
             visit,
             f"Allow public access to {bucket.name} again?",
-            "What its policy and its access control lists open to everybody is open again at once.",
-            "Allow it",
+            "Public grants in the bucket policy and ACLs take effect again immediately.",
+            "Allow public access",
             f"{bucket_url(bucket.name)}/access",
         )
     await bucket.configure("publicAccessBlock", None)

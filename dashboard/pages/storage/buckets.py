@@ -91,7 +91,7 @@ async def create_bucket(visit: PageRequest) -> Response:
     """Create a bucket with a globally visible name, or show the error by the form."""
     name = visit.field("name").strip()
     if NAME.fullmatch(name) is None:
-        message = "3 to 63 small letters, digits, dots and dashes, so that every program takes it."
+        message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
         return await buckets(visit, message, name)
     try:
         await Bucket(visit, await account_of(visit), name).ask("PUT")
@@ -117,8 +117,8 @@ async def delete_bucket(visit: PageRequest) -> Response:
         if error.code != "409":
             raise
         message = (
-            f"{bucket} still holds objects: select and delete them first. "
-            "If it keeps old versions, remove what is left of them on its page of versions."
+            f"{bucket} is not empty. Delete its objects first. "
+            "If the bucket is versioned, also delete the remaining versions on the Versions tab."
         )
         raise Refused("NotEmpty", message) from None
     return login.led(f"{PREFIX}/buckets")
@@ -183,7 +183,7 @@ def name_in(visit: PageRequest) -> str:
     """Return the object name in the request, or raise NotFound."""
     names = [*visit.names("name"), visit.query.get("name", "")]
     if not names[0]:
-        raise NotFound("NoPage", "No object is named.")
+        raise NotFound("NoPage", "No object was specified.")
     return names[0]
 
 
@@ -195,7 +195,7 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
         _head(visit, bucket, name), _versions(visit, account, bucket, name)
     )
     if headers is None and not versions.rows:
-        raise NotFound("NoObject", f"{bucket} holds no object of this name.")
+        raise NotFound("NoObject", f"The object was not found in {bucket}.")
     facts = _facts(headers or {})
     if account is not None and headers is not None and versions.is_kept:
         facts |= await _lock_facts(visit, Bucket(visit, account, bucket), name)
@@ -267,7 +267,7 @@ async def _preview(
         return None
     # The rest of the page is most needed when the data is unreadable.
     except Unavailable as error:
-        return Preview("p", f"Its text cannot be read now: {error.message}")
+        return Preview("p", f"Could not load the preview: {error.message}")
     return Preview(element, reply.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 
@@ -304,7 +304,7 @@ def _facts(headers: dict[str, str]) -> dict[str, str]:
     return {
         "Size": f"{count:,} byte{'s' * (count != 1)}",
         "Type": headers.get("content-type", ""),
-        "Changed": headers.get("last-modified", ""),
+        "Last modified": headers.get("last-modified", ""),
         "ETag": headers.get("etag", "").strip('"'),
     }
 
@@ -342,7 +342,7 @@ async def share(visit: PageRequest) -> Response:
     """Create and show a presigned URL that grants temporary read access."""
     life = visit.field("life")
     if life not in LIVES_S:
-        raise Refused("BadLife", "A link lasts an hour, a day or a week.")
+        raise Refused("BadLife", "A link must be valid for an hour, a day or a week.")
     account, name = await account_of(visit), name_in(visit)
     link = _link(visit, account, visit.place["bucket"], name, LIVES_S[life])
     return await object_detail(visit, link, life)
@@ -439,9 +439,9 @@ async def sign(visit: PageRequest) -> Response:
         raw = await visit.request.body.read_all(256 * 1024)
         presign_requests = msgspec.json.decode(raw, type=list[PresignRequest])
     except msgspec.MsgspecError as error:
-        raise Refused("BadRequest", f"The list cannot be read: {error}") from None
+        raise Refused("BadRequest", f"Invalid upload list: {error}") from None
     if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
-        raise Refused("BadRequest", "Only uploads are signed here, a hundred at a time.")
+        raise Refused("BadRequest", "Only uploads can be signed, at most 100 per request.")
     account, bucket = await account_of(visit), visit.place["bucket"]
     urls = [
         signed_url(

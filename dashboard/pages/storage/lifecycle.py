@@ -21,10 +21,10 @@ from dashboard.request_context import PageRequest, is_number
 
 FIELDS = ("below", "days", "old_days", "newest", "uploads")
 NUMBERS = {
-    "days": "after how many days objects go",
-    "old_days": "after how many days old versions go",
-    "newest": "how many old versions stay",
-    "uploads": "after how many days uploads are given up",
+    "days": "the days until objects expire",
+    "old_days": "the days until noncurrent versions expire",
+    "newest": "the noncurrent versions to retain",
+    "uploads": "the days until incomplete uploads are aborted",
 }
 
 
@@ -81,7 +81,7 @@ async def change(visit: PageRequest) -> Response:
         new_config = element("LifecycleConfiguration", *left) if left else None
         await bucket.configure("lifecycle", new_config)
     else:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     return login.led(f"{bucket_url(bucket.name)}/lifecycle")
 
 
@@ -90,9 +90,11 @@ async def _confirm_expiration(visit: PageRequest, bucket: str, form: dict[str, s
     below, days = form["below"], _days(form["days"])
     return await confirm(
         visit,
-        f"Have {f'what begins with “{below}”' if below else f'everything in {bucket}'} deleted after {days}?",
-        f"That is about {await count_of(visit, bucket, below)} now: those that are older already go within a day.",
-        "Add the rule",
+        f"Expire {f'objects with the prefix “{below}”' if below else f'all objects in {bucket}'} "
+        f"after {days}?",
+        f"This affects about {await count_of(visit, bucket, below)}. Objects already past "
+        "this age expire within a day.",
+        "Add rule",
         f"{bucket_url(bucket)}/lifecycle",
     )
 
@@ -104,7 +106,7 @@ def new_rule(form: dict[str, str]) -> Element:
     """Build a lifecycle rule from the form, or raise Refused if it is invalid."""
     for name, about in NUMBERS.items():
         if re.fullmatch(r"([1-9][0-9]{0,8})?", form[name]) is None:
-            raise Refused("NoNumber", f"Write a whole number from 1 for {about}.")
+            raise Refused("NoNumber", f"Enter a positive integer for {about}.")
     parts = [element("Filter", element("Prefix", form["below"])), element("Status", "Enabled")]
     old = []
     if form["days"]:
@@ -118,12 +120,12 @@ def new_rule(form: dict[str, str]) -> Element:
             marks = element("ExpiredObjectDeleteMarker", "true")
             parts.append(element("Expiration", marks))
     elif form["newest"]:
-        raise Refused("NoDays", f"Say, too, {NUMBERS['old_days']}.")
+        raise Refused("NoDays", f"Also enter {NUMBERS['old_days']}.")
     if form["uploads"]:
         days = element("DaysAfterInitiation", form["uploads"])
         parts.append(element("AbortIncompleteMultipartUpload", days))
     if len(parts) == 2:
-        raise Refused("NoAction", "Say what goes, and after how many days.")
+        raise Refused("NoAction", "Enter the number of days for at least one action.")
     return element("Rule", *parts)
 
 
@@ -143,29 +145,32 @@ def rule_of(rule: Element) -> Rule:
     """Describe a lifecycle rule for display."""
     does = []
     if days := rule.at("Expiration", "Days"):
-        does.append(f"objects go after {_days(days)}")
+        does.append(f"objects expire after {_days(days)}")
     if date := rule.at("Expiration", "Date"):
-        does.append(f"objects go on {date[:10]}")
+        does.append(f"objects expire on {date[:10]}")
     if rule.at("Expiration", "ExpiredObjectDeleteMarker") == "true":
-        does.append("marks of deletions go when nothing is left under them")
+        does.append("expired delete markers are removed")
     if days := rule.at("NoncurrentVersionExpiration", "NoncurrentDays"):
         newest = rule.at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
-        spared = f", but for the newest {newest}" if newest else ""
-        does.append(f"old versions go after {_days(days)}{spared}")
+        spared = f", except the newest {newest}" if newest else ""
+        does.append(f"noncurrent versions expire after {_days(days)}{spared}")
     for transition in rule.all("Transition"):
         when = (
             f"on {transition.at('Date')[:10]}"
             if transition.at("Date")
             else f"after {_days(transition.at('Days'))}"
         )
-        does.append(f"objects move to {transition.at('StorageClass')} {when}")
+        does.append(f"objects transition to {transition.at('StorageClass')} {when}")
     for transition in rule.all("NoncurrentVersionTransition"):
         newest = transition.at("NewerNoncurrentVersions")
-        spared = f", but for the newest {newest}" if newest else ""
+        spared = f", except the newest {newest}" if newest else ""
         days = _days(transition.at("NoncurrentDays"))
-        does.append(f"old versions move to {transition.at('StorageClass')} after {days}{spared}")
+        does.append(
+            f"noncurrent versions transition to {transition.at('StorageClass')} after "
+            f"{days}{spared}"
+        )
     if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
-        does.append(f"unfinished uploads go after {_days(days)}")
+        does.append(f"incomplete uploads are aborted after {_days(days)}")
     return Rule(rule.at("ID"), _about(rule), does, rule.at("Status") == "Enabled")
 
 
@@ -186,4 +191,4 @@ def _about(rule: Element) -> str:
         conditions.append(f"is larger than {int(least):,} bytes")
     if most := source.at("ObjectSizeLessThan"):
         conditions.append(f"is smaller than {int(most):,} bytes")
-    return f"What {' and '.join(conditions)}" if conditions else "Everything"
+    return f"Each object that {' and '.join(conditions)}" if conditions else "All objects"

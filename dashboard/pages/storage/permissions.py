@@ -12,24 +12,24 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-EVERYBODY = "Everybody"
+EVERYBODY = "Everyone"
 ARN = "arn:aws:s3:::"
 _PRINCIPAL = re.compile(r"arn:aws:iam::([^:]+):(?:root|user/(.+)|(role/.+))\Z")
 _WORDS = {  # In display order.
-    "s3:*": "do everything with",
+    "s3:*": "perform all actions on",
     "s3:GetObject": "read",
-    "s3:ListBucket": "list names in",
+    "s3:ListBucket": "list",
     "s3:PutObject": "write",
     "s3:DeleteObject": "delete",
 }
 _KNOWN = {action.lower(): action for action in _WORDS}
-_GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Everybody who can log in"}
+_GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Authenticated users"}
 _GRANTS = {  # Permissions of the bucket ACL.
-    "FULL_CONTROL": "list names, write, change this list",
-    "READ": "list names",
+    "FULL_CONTROL": "list, write, write the ACL",
+    "READ": "list",
     "WRITE": "write new objects",
-    "READ_ACP": "see this list",
-    "WRITE_ACP": "change this list",
+    "READ_ACP": "read the ACL",
+    "WRITE_ACP": "write the ACL",
 }
 
 
@@ -38,7 +38,7 @@ class Line(NamedTuple):
 
     who: str
     may: str
-    where: str = "anything here"
+    where: str = "all objects"
     statement: str = ""
     denies: bool = False
     conditional: bool = False
@@ -47,8 +47,8 @@ class Line(NamedTuple):
     @property
     def sentence(self) -> str:
         """The description without its subject."""
-        may = "may never" if self.denies else "may"
-        if_so = ", under conditions" if self.conditional else ""
+        may = "may not" if self.denies else "may"
+        if_so = ", with conditions" if self.conditional else ""
         return f"{may} {self.may} {self.where}{if_so}"
 
     @property
@@ -96,12 +96,12 @@ def summary(lines: Sequence[Line], project: str) -> str:
     """Summarise the permissions in one sentence."""
     public = [line for line in lines if line.is_public]
     if public:
-        more = f"; {len(public)} rules open it" if len(public) > 1 else ""
+        more = f"; {len(public)} rules grant public access" if len(public) > 1 else ""
         return f"{public[0].who} {public[0].sentence}{more}."
     others = [line for line in lines if not line.denies and not line.held_back]
     if others:
-        return f"The people of {project} may use it, and so may some others."
-    return f"Only the people of {project} may use it."
+        return f"Members of {project} and other principals have access."
+    return f"Only members of {project} have access."
 
 
 # -- Policies -------------------------------------------------------------------------------------
@@ -167,9 +167,9 @@ def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[s
     actions = _describe_actions(_texts(statement["NotAction" if but_what else "Action"]))
     where = _where(_texts(statement["NotResource" if but_where else "Resource"]), bucket)
     return Line(
-        f"Everybody but {principals}" if but_who else principals,
-        f"do everything but {actions}" if but_what else actions,
-        f"anything but {where}" if but_where else where,
+        f"Everyone except {principals}" if but_who else principals,
+        f"perform all actions except {actions}" if but_what else actions,
+        f"all resources except {where}" if but_where else where,
         statement=mark_of(statement),
         denies=statement["Effect"] == "Deny",
         conditional=bool(statement.get("Condition")),
@@ -214,7 +214,7 @@ def _where(resources: Sequence[str], bucket: str) -> str:
     """Describe a statement's resource patterns."""
     paths = [resource.removeprefix(ARN) for resource in resources]
     if {f"{bucket}/*", f"{bucket}*", "*"} & set(paths):
-        return "anything here"
+        return "all objects"
     return ", ".join(_describe_path(path, bucket) for path in paths)
 
 
@@ -225,7 +225,7 @@ def _describe_path(path: str, bucket: str) -> str:
     signs = re.sub(r"[^*?]", "", re.sub(r"\$\{[*?$]\}", "", below))
     name = re.sub(r"\$\{([*?$])\}", r"\1", below)
     if signs == "*" and below.endswith("*"):
-        return f"what begins with “{name[:-1]}”"
+        return f"objects with the prefix “{name[:-1]}”"
     return f"“{name}”"
 
 
@@ -235,9 +235,7 @@ def _describe_path(path: str, bucket: str) -> str:
 def _of_grant(grant: tuple[str, str]) -> Line:
     grantee, permission = grant
     grantee_label = _GROUPS.get(grantee, f"the project {grantee[:8]}…")
-    return Line(
-        grantee_label, _GRANTS.get(permission, permission), "here, by its access control list"
-    )
+    return Line(grantee_label, _GRANTS.get(permission, permission), "(bucket ACL)")
 
 
 def _of_swift(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
@@ -254,8 +252,8 @@ def _of_swift(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
             by_link = item.startswith(".r:")
             line = Line(
                 _swift_name(item, projects),
-                "read, list names" if may == "read" and (lists_names or not by_link) else may,
-                "here, by the list of the container",
+                "read, list" if may == "read" and (lists_names or not by_link) else may,
+                "(container ACL)",
                 denies=item.startswith(".r:-"),
             )
             held_back = line.is_public and "IgnorePublicAcls" in rules.block
@@ -267,11 +265,11 @@ def _swift_name(item: str, projects: Mapping[str, str]) -> str:
     if item == ".r:*":
         return EVERYBODY
     if item.startswith(".r:"):
-        return f"Everybody who follows a link from {item[3:].removeprefix('-')}"
+        return f"Requests with the referrer {item[3:].removeprefix('-')}"
     if item == "*:*":
         return _GROUPS["AuthenticatedUsers"]
     project, colon, user = item.partition(":")
     if not colon:
-        return f"whoever has the role {item} in this project"
+        return f"users with the role {item} in this project"
     where = "any project" if project == "*" else f"project {projects.get(project, project)}"
-    return f"the people of {where}" if user == "*" else f"{user} of {where}"
+    return f"members of {where}" if user == "*" else f"{user} of {where}"

@@ -52,7 +52,7 @@ async def change(visit: PageRequest) -> Response:
     """Set object lock or encryption, showing any API error on the page."""
     action, bucket = visit.place["action"], await bucket_of(visit)
     if action not in {"lock", "encryption"}:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     try:
         question = await (_lock if action == "lock" else _encrypt)(visit, bucket)
     except Refused as error:
@@ -72,15 +72,15 @@ async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
         text = "Default retention needs both a mode and a period. To turn it off, clear both."
         raise Refused("IncompleteRetention", text)
     if visit.field("sure") != "yes" and (mode == "COMPLIANCE" or not visit.field("locked")):
-        warning = "A bucket that locks objects does so for ever, and keeps their old versions. "
+        warning = "Object lock cannot be disabled later, and it requires versioning. "
         if mode == "COMPLIANCE":
             warning += (
-                f"In compliance mode nobody can remove what is written from now on before its {period} {unit.lower()} "
-                "are over, not even an administrator: it takes its space until then."
+                f"In compliance mode, new objects cannot be deleted for {period} {unit.lower()}, "
+                "even by an administrator. They use storage until then."
             )
         back = f"{bucket_url(bucket.name)}/protection"
         return await confirm(
-            visit, f"Lock new objects in {bucket.name}?", warning, "Lock them", back
+            visit, f"Enable object lock for {bucket.name}?", warning, "Enable object lock", back
         )
     await bucket.configure("object-lock", lock_of(mode, period, unit))
     return None

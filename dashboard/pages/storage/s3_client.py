@@ -77,7 +77,7 @@ def parse(body: bytes) -> Element:
     try:
         return _element(etree.fromstring(body, parser))
     except etree.XMLSyntaxError:
-        raise Unavailable("NoDocument", "The object store's answer cannot be read.") from None
+        raise Unavailable("NoDocument", "The object store returned an invalid response.") from None
 
 
 def _element(source: Any) -> Element:
@@ -112,7 +112,8 @@ async def account_of(visit: PageRequest) -> Account:
 def _no_key(session: Session) -> str:
     """Return the error message for readers, which may use a key but not create one."""
     return (
-        "This needs a key for S3, which you may not make yourself. An administrator can make it for you: "
+        "This page requires an S3 access key, which you cannot create. An administrator "
+        "can create one: "
         f"openstack ec2 credentials create --user {session.user_id} --project {session.project_id}"
     )
 
@@ -200,4 +201,4 @@ def _error_from_reply(reply: Reply) -> RingstackError:
     code = error_document.at("Code") or str(reply.status)
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
-    return kind(code, error_document.at("Message") or f"The object store answered {reply.status}.")
+    return kind(code, error_document.at("Message") or f"The object store returned {reply.status}.")

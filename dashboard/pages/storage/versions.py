@@ -67,7 +67,7 @@ async def change(visit: PageRequest) -> Response:
             return await _confirm_purge(visit, [marker.partition(" ")[2] for marker in marks])
         await delete_each(marks, lambda mark: _purge(bucket, mark))
     else:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     return login.led(f"{bucket_url(bucket.name)}/versions")
 
 
@@ -85,9 +85,10 @@ async def _confirm_purge(visit: PageRequest, names: list[str]) -> Response:
     more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return await confirm(
         visit,
-        f"Remove all versions of {'this object' if len(names) == 1 else f'these {len(names)} objects'} for ever?",
-        f"Nothing brings them back: {', '.join(names[:NAMED_MAX])}{more}.",
-        "Remove for ever",
+        "Permanently delete all versions of "
+        f"{'this object' if len(names) == 1 else f'these {len(names)} objects'}?",
+        f"This cannot be undone: {', '.join(names[:NAMED_MAX])}{more}.",
+        "Delete permanently",
         f"{bucket_url(visit.place['bucket'])}/versions",
     )
 
@@ -107,7 +108,7 @@ async def _purge(bucket: Bucket, mark: str) -> None:
 
     while remaining := (await of_object(bucket, name)).rows:
         if remaining[0].id != mark_id:
-            raise Refused("Written", f"{name} is not deleted any more.")
+            raise Refused("Written", f"{name} is no longer deleted.")
         older = [row.id for row in remaining[1:]]
         await delete_each(older or [mark_id], remove)
 
@@ -151,7 +152,7 @@ def _id_in(visit: PageRequest) -> str:
     """Return the version ID in the request, or raise NotFound."""
     version_id = visit.field("id") or visit.query.get("id", "")
     if not version_id:
-        raise NotFound("NoPage", "No version is named.")
+        raise NotFound("NoPage", "No version was specified.")
     return version_id
 
 
@@ -170,7 +171,7 @@ async def act(visit: PageRequest) -> Response:
     actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
     action = actions.get(visit.place["action"])
     if action is None:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     return await action(visit, name_in(visit), _id_in(visit))
 
 
@@ -187,9 +188,9 @@ async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
     if visit.field("sure") != "yes":
         return await confirm(
             visit,
-            f"Remove this version of {name} for ever?",
-            f"It is the one of {visit.field('changed') or version_id}. Nothing brings it back.",
-            "Remove for ever",
+            f"Permanently delete this version of {name}?",
+            f"Version: {visit.field('changed') or version_id}. This cannot be undone.",
+            "Delete permanently",
             version_url(bucket_name, name, version_id),
         )
     bucket = await bucket_of(visit)
@@ -209,8 +210,9 @@ async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
             return await confirm(
                 visit,
                 f"Retain this version of {name} until {day}?",
-                "Nobody can undo this, not even an administrator: until then the version stays, and takes its space.",
-                "Retain it",
+                "This cannot be undone, even by an administrator. The version uses storage "
+                "until that date.",
+                "Retain",
                 version_url(bucket_name, name, version_id),
             )
         until = element("RetainUntilDate", f"{day}T23:59:59Z")

@@ -191,7 +191,7 @@ async def _done(visit: PageRequest) -> str:
         ),
     }
     if action not in bodies:
-        raise Refused("BadAction", "There is no such action.")
+        raise Refused("BadAction", "Unknown action.")
     path = "/snapshots" if action == "snapshot" else f"/volumes/{name}/action"
     await call_api(visit, "POST", path, dict([bodies[action]]))
     return volume_url
@@ -214,7 +214,7 @@ def _as_it_was(visit: PageRequest) -> dict[str, Any]:
         begin = dt.datetime.fromisoformat(visit.field("begin"))
         at = (begin + dt.timedelta(seconds=int(visit.field("second")))).isoformat()
     except (ValueError, OverflowError):
-        raise Refused("BadTime", "Choose a moment on the line.") from None
+        raise Refused("BadTime", "Select a restore time on the timeline.") from None
     return {
         "name": visit.field("name"),
         "source_volid": visit.place["volume"],
@@ -226,7 +226,7 @@ async def delete(visit: PageRequest) -> Response:
     """Delete the selected volumes or snapshots after a confirmation."""
     kind = visit.field("kind")
     if kind not in {"volume", "snapshot"}:
-        raise Refused("BadKind", "Volumes and snapshots are deleted here.")
+        raise Refused("BadKind", "Only volumes and snapshots can be deleted here.")
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
         bodies = [

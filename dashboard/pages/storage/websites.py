@@ -77,10 +77,10 @@ def address_of(visit: PageRequest, bucket: str) -> str:
 def _redirects(site: Element) -> str:
     """Describe the redirect settings that the form has no field for."""
     if host := site.at("RedirectAllRequestsTo", "HostName"):
-        return f"Everything is redirected to {host}."
+        return f"All requests are redirected to {host}."
     rules = sum(len(routing_rules.parts) for routing_rules in site.all("RoutingRules"))
     return (
-        f"{rules} routing rule{'s' * (rules != 1)} of yours stay{'s' * (rules == 1)}."
+        f"{rules} existing routing rule{'s' * (rules != 1)} remain{'s' * (rules == 1)}."
         if rules
         else ""
     )
@@ -89,7 +89,7 @@ def _redirects(site: Element) -> str:
 def _describe_cors_rule(rule: Element) -> tuple[str, str]:
     """Return a CORS rule's allowed origins and methods for display."""
     origins = ", ".join(origin.text for origin in rule.all("AllowedOrigin"))
-    return "any site" if origins == "*" else origins, ", ".join(
+    return "any origin" if origins == "*" else origins, ", ".join(
         method.text for method in rule.all("AllowedMethod")
     )
 
@@ -99,7 +99,7 @@ async def change(visit: PageRequest) -> Response:
     actions = {"serve": _serve, "end": _end, "allow": _allow, "forbid": _forbid}
     name = visit.place["action"]
     if name not in actions:
-        raise NotFound("NoPage", "There is no such action.")
+        raise NotFound("NoPage", "Unknown action.")
     try:
         await actions[name](visit)
     except Refused as error:

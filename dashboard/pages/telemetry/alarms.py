@@ -22,10 +22,10 @@ ROWS_MAX = 100
 HISTORY_MAX = 20
 TYPE = "gnocchi_resources_threshold"
 FIELDS = ("name", "server", "meter", "side", "threshold", "minutes", "url")
-METERS = {"cpu_util": "Processor, %", "memory.usage": "Memory in use, MB"}
+METERS = {"cpu_util": "CPU utilization, %", "memory.usage": "Memory in use, MB"}
 SIDES = {"gt": "above", "lt": "below"}
 SIGNS = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
-WORDS = {"ok": "Fine", "alarm": "Alarm", "insufficient data": "Not known"}
+WORDS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
 
 
 async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
@@ -43,7 +43,7 @@ def alarm_from_form(form: dict[str, str]) -> dict[str, Any]:
         if not math.isfinite(threshold):
             raise ValueError(threshold)
     except ValueError:
-        raise Refused("NoNumber", "The limit and the minutes are numbers.") from None
+        raise Refused("NoNumber", "The threshold and the minutes must be numbers.") from None
     rule = {
         "resource_type": "instance",
         "resource_id": form["server"],
@@ -102,7 +102,7 @@ def _happened(row: dict[str, Any]) -> str:
     if row["type"] == "creation":
         return "made"
     if row["type"] == "action failed":
-        return f"{decoded['action']} was not told: {decoded['reason']}"
+        return f"Could not notify {decoded['action']}: {decoded['reason']}"
     if isinstance(decoded, dict) and "state" in decoded:
         reason = str(decoded.get("transition_reason") or "")
         return f"{WORDS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")

@@ -75,14 +75,14 @@ DISKS = ChartSpec(
     "Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed
 )
 KINDS = (
-    ChartSpec("Processor", {"busy": "cpu_util"}, _percent, 100),
+    ChartSpec("CPU", {"busy": "cpu_util"}, _percent, 100),
     ChartSpec("Memory", {"in use": "memory.usage"}, _megabytes),
     DISKS,
     ChartSpec("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
 )
 OF_VOLUMES = (
-    DISKS._replace(title="Reading and writing"),
-    ChartSpec("Size", {"in all": "volume.size"}, "{:.0f} GB".format),
+    DISKS._replace(title="Disk I/O"),
+    ChartSpec("Size", {"total": "volume.size"}, "{:.0f} GB".format),
 )
 BUCKET = "storage.containers."
 TRAFFIC = ChartSpec(
@@ -90,12 +90,12 @@ TRAFFIC = ChartSpec(
     {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
     _speed,
 )
-REQUESTS = ChartSpec("Requests a minute", {"answered": f"{BUCKET}api.request"}, _often)
+REQUESTS = ChartSpec("Requests per minute", {"answered": f"{BUCKET}api.request"}, _often)
 OF_BUCKETS = (
     TRAFFIC,
     REQUESTS,
-    ChartSpec("Size", {"in all": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
-    ChartSpec("Objects", {"in all": f"{BUCKET}objects"}, "{:,.0f}".format),
+    ChartSpec("Size", {"total": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
+    ChartSpec("Objects", {"total": f"{BUCKET}objects"}, "{:,.0f}".format),
 )
 
 

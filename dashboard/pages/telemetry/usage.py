@@ -63,7 +63,7 @@ def month_of(text: str, now: dt.datetime) -> dt.datetime:
     except ValueError:
         month_start = None
     if month_start is None or month_start.year not in YEARS:
-        raise Refused("NoMonth", "A month is written like 2026-12.")
+        raise Refused("NoMonth", "Enter the month as YYYY-MM, such as 2026-12.")
     return month_start
 
 
