@@ -106,12 +106,12 @@ def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Perso
     password = add_colleague(admin, "valentina")
     group_path = admin.post("/console/groups", name="crew").path
     assert "There is no user named who." in admin.post(f"{group_path}/add", name="who").main
-    assert "1 person in this group" in admin.post(f"{group_path}/add", name="valentina").main
+    assert "1 user in this group" in admin.post(f"{group_path}/add", name="valentina").main
     project = admin.post("/console/projects", name="vostok").path
     assert "crew member" in admin.post(project, name="crew", role="member", kind="group").main
     assert "vostok" in Person(site, "valentina", password).get("/console/projects").main
     [member] = admin.get(group_path).values("//input[@name='user']/@value")
-    assert "Nobody in this group" in admin.post(f"{group_path}/remove", user=[member]).main
+    assert "No users in this group" in admin.post(f"{group_path}/remove", user=[member]).main
 
 
 def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
@@ -193,11 +193,11 @@ def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> No
     assert projects.values("//tbody//a/text()") == ["admin"]
     assert projects.values("//main//form") == []
     limits = member.get("/console/limits")
-    assert "Processors 0 of 20" in limits.main
+    assert "vCPUs 0 of 20" in limits.main
     assert limits.values("//main//input[@inputmode]") == []
     limits_path = "/console/project/" + "a" * 32 + "/limits"
     assert member.post(limits_path, **{"Servers.cores": "99"}).status == 400
-    assert "Processors 0 of 20" in member.get("/console/limits").main
+    assert "vCPUs 0 of 20" in member.get("/console/limits").main
 
 
 def test_limits_can_be_changed(site: ConsoleSite, admin: Person) -> None:
@@ -325,7 +325,7 @@ def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Pe
     assert tabs.post("/console/keys", shown_in=mark).status == 200
     tabs.log_in("next", password)
     refused = tabs.post("/console/keys", shown_in=mark)
-    assert (refused.status, "you are next in admin now" in refused.main) == (409, True)
+    assert (refused.status, "you are now next in admin" in refused.main) == (409, True)
     assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
 
 

@@ -111,7 +111,7 @@ def test_server_metrics_page(site: ConsoleSite) -> None:
     measure(site, server, "cpu_util", 10, 90, 30)
     page = person.get(metrics_path)
     assert "30 %" in page.main
-    assert "most 90 %" in page.main
+    assert "max 90 %" in page.main
     assert len(site.calls) <= 4
     assert person.get(f"{metrics_path}?span=month").status == 200
     assert Person(site).get("/console/server/none/measurements").status == 404
