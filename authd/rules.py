@@ -29,7 +29,8 @@ RULES = (
     Rule("service_admin_or_token_subject", "rule:service_or_admin or rule:token_subject"),
     Rule(
         "domain_managed_target_role",
-        "'manager':%(target.role.name)s or 'member':%(target.role.name)s or 'reader':%(target.role.name)s",
+        "'manager':%(target.role.name)s or 'member':%(target.role.name)s or "
+        "'reader':%(target.role.name)s",
     ),
     Rule(
         "identity:get_access_rule",
@@ -64,12 +65,14 @@ RULES = (
     Rule("identity:get_auth_system", ""),
     Rule(
         "identity:get_credential",
-        "(rule:admin_required) or (role:reader and system_scope:all) or user_id:%(target.credential.user_id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or "
+        "user_id:%(target.credential.user_id)s",
         ALL,
     ),
     Rule(
         "identity:list_credentials",
-        "(rule:admin_required) or (role:reader and system_scope:all) or user_id:%(target.credential.user_id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or "
+        "user_id:%(target.credential.user_id)s",
         ALL,
     ),
     Rule(
@@ -89,12 +92,15 @@ RULES = (
     ),
     Rule(
         "identity:get_domain",
-        "rule:admin_required or (role:reader and system_scope:all) or token.domain.id:%(target.domain.id)s or token.project.domain.id:%(target.domain.id)s",
+        "rule:admin_required or (role:reader and system_scope:all) or "
+        "token.domain.id:%(target.domain.id)s or "
+        "token.project.domain.id:%(target.domain.id)s",
         ALL,
     ),
     Rule(
         "identity:list_domains",
-        "rule:admin_required or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain.id)s)",
+        "rule:admin_required or (role:reader and system_scope:all) or (role:reader and "
+        "domain_id:%(target.domain.id)s)",
         ALL,
     ),
     Rule("identity:create_domain", ADMIN, SYSTEM_OR_PROJECT),
@@ -108,7 +114,8 @@ RULES = (
     Rule("identity:delete_domain_config", ADMIN, SYSTEM_OR_PROJECT),
     Rule(
         "identity:ec2_get_credential",
-        "(rule:admin_required) or (role:reader and system_scope:all) or user_id:%(target.credential.user_id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or "
+        "user_id:%(target.credential.user_id)s",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
@@ -148,17 +155,43 @@ RULES = (
     Rule("identity:remove_endpoint_group_from_project", ADMIN, SYSTEM_OR_PROJECT),
     Rule(
         "identity:check_grant",
-        "(rule:admin_required) or ((role:reader and system_scope:all) or ((role:reader and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:reader and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:reader and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:reader and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and (domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s))",
+        "(rule:admin_required) or ((role:reader and system_scope:all) or ((role:reader "
+        "and domain_id:%(target.user.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:reader and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:reader and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:reader and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and "
+        "(domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s))",
         ALL,
     ),
     Rule(
         "identity:list_grants",
-        "(rule:admin_required) or ((role:reader and system_scope:all) or (role:reader and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:reader and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:reader and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:reader and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s))",
+        "(rule:admin_required) or ((role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.user.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:reader and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:reader and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:reader and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s))",
         ALL,
     ),
     Rule(
         "identity:create_grant",
-        "(rule:admin_required) or ((role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and (domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s) or ((role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and rule:domain_managed_target_role",
+        "(rule:admin_required) or ((role:admin and domain_id:%(target.user.domain_id)s "
+        "and domain_id:%(target.project.domain_id)s) or (role:admin and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:admin and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:admin and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and "
+        "(domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s) or "
+        "((role:manager and domain_id:%(target.user.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:manager and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:manager and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:manager and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and "
+        "rule:domain_managed_target_role",
         ALL,
     ),
     # Not a Keystone rule. It is checked for each role of a changed user or group; see
@@ -166,7 +199,20 @@ RULES = (
     Rule("identity:change_holder", "rule:identity:create_grant", ALL),
     Rule(
         "identity:revoke_grant",
-        "(rule:admin_required) or ((role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:admin and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and (domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s) or ((role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.project.domain_id)s) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and rule:domain_managed_target_role",
+        "(rule:admin_required) or ((role:admin and domain_id:%(target.user.domain_id)s "
+        "and domain_id:%(target.project.domain_id)s) or (role:admin and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:admin and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:admin and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and "
+        "(domain_id:%(target.role.domain_id)s or None:%(target.role.domain_id)s) or "
+        "((role:manager and domain_id:%(target.user.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:manager and "
+        "domain_id:%(target.user.domain_id)s and domain_id:%(target.domain.id)s) or "
+        "(role:manager and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.project.domain_id)s) or (role:manager and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.domain.id)s)) and "
+        "rule:domain_managed_target_role",
         ALL,
     ),
     Rule("identity:list_system_grants_for_user", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
@@ -179,17 +225,20 @@ RULES = (
     Rule("identity:revoke_system_grant_for_group", ADMIN, SYSTEM_OR_PROJECT),
     Rule(
         "identity:get_group",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.group.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.group.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:list_groups",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.group.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.group.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:list_groups_for_user",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.user.domain_id)s) or user_id:%(user_id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.user.domain_id)s) or user_id:%(user_id)s",
         ALL,
     ),
     Rule(
@@ -209,22 +258,27 @@ RULES = (
     ),
     Rule(
         "identity:list_users_in_group",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.group.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.group.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:remove_user_from_group",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.user.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.user.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:check_user_in_group",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.group.domain_id)s and domain_id:%(target.user.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.group.domain_id)s and "
+        "domain_id:%(target.user.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:add_user_to_group",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.group.domain_id)s and domain_id:%(target.user.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.group.domain_id)s and domain_id:%(target.user.domain_id)s)",
         ALL,
     ),
     Rule("identity:create_identity_provider", ADMIN, SYSTEM_OR_PROJECT),
@@ -241,7 +295,11 @@ RULES = (
     Rule("identity:get_limit_model", "", ALL),
     Rule(
         "identity:get_limit",
-        "rule:admin_required or (role:reader and system_scope:all) or (domain_id:%(target.limit.domain.id)s or domain_id:%(target.limit.project.domain_id)s) or (project_id:%(target.limit.project_id)s and not None:%(target.limit.project_id)s)",
+        "rule:admin_required or (role:reader and system_scope:all) or "
+        "(domain_id:%(target.limit.domain.id)s or "
+        "domain_id:%(target.limit.project.domain_id)s) or "
+        "(project_id:%(target.limit.project_id)s and not "
+        "None:%(target.limit.project_id)s)",
         ALL,
     ),
     Rule("identity:list_limits", "", ALL),
@@ -275,62 +333,84 @@ RULES = (
     Rule("identity:list_endpoints_for_policy", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
     Rule(
         "identity:get_project",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
         ALL,
     ),
     Rule(
         "identity:list_projects",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:list_user_projects",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.user.domain_id)s) or user_id:%(target.user.id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.user.domain_id)s) or user_id:%(target.user.id)s",
         ALL,
     ),
     Rule(
         "identity:create_project",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:update_project",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:delete_project",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:list_project_tags",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
         ALL,
     ),
     Rule(
         "identity:get_project_tag",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s) or project_id:%(target.project.id)s",
         ALL,
     ),
     Rule(
         "identity:update_project_tags",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:create_project_tag",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:delete_project_tags",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:delete_project_tag",
-        "(rule:admin_required) or (role:manager and domain_id:%(target.project.domain_id)s and not None:%(target.project.domain_id)s)",
+        "(rule:admin_required) or (role:manager and "
+        "domain_id:%(target.project.domain_id)s and not "
+        "None:%(target.project.domain_id)s)",
         ALL,
     ),
     Rule("identity:list_projects_for_endpoint", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
@@ -356,12 +436,14 @@ RULES = (
     Rule("identity:list_revoke_events", "rule:service_or_admin", SYSTEM_OR_PROJECT),
     Rule(
         "identity:get_role",
-        "(rule:admin_required or (role:reader and system_scope:all)) or (role:manager and rule:domain_managed_target_role)",
+        "(rule:admin_required or (role:reader and system_scope:all)) or (role:manager "
+        "and rule:domain_managed_target_role)",
         ALL,
     ),
     Rule(
         "identity:list_roles",
-        "(rule:admin_required or (role:reader and system_scope:all)) or (role:manager and not domain_id:None)",
+        "(rule:admin_required or (role:reader and system_scope:all)) or (role:manager "
+        "and not domain_id:None)",
         ALL,
     ),
     Rule("identity:create_role", ADMIN, SYSTEM_OR_PROJECT),
@@ -374,12 +456,14 @@ RULES = (
     Rule("identity:delete_domain_role", ADMIN, SYSTEM_OR_PROJECT),
     Rule(
         "identity:list_role_assignments",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain_id)s and not None:%(target.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.domain_id)s and not None:%(target.domain_id)s)",
         ALL,
     ),
     Rule(
         "identity:list_role_assignments_for_tree",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain_id)s and not None:%(target.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.domain_id)s and not None:%(target.domain_id)s)",
         ALL,
     ),
     # Restricted, because this call would allow password guessing without a failure count.
@@ -403,7 +487,8 @@ RULES = (
     ),
     Rule(
         "identity:validate_token",
-        "rule:admin_required or (role:reader and system_scope:all) or rule:service_role or rule:token_subject",
+        "rule:admin_required or (role:reader and system_scope:all) or rule:service_role "
+        "or rule:token_subject",
         ALL,
     ),
     Rule("identity:revoke_token", "rule:admin_required or rule:token_subject", ALL),
@@ -411,22 +496,28 @@ RULES = (
     Rule("identity:list_trusts", ADMIN_OR_READER, SYSTEM_OR_PROJECT),
     Rule(
         "identity:list_trusts_for_trustor",
-        "(rule:admin_required) or (role:reader and system_scope:all or user_id:%(target.trust.trustor_user_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all or "
+        "user_id:%(target.trust.trustor_user_id)s)",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
         "identity:list_trusts_for_trustee",
-        "(rule:admin_required) or (role:reader and system_scope:all or user_id:%(target.trust.trustee_user_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all or "
+        "user_id:%(target.trust.trustee_user_id)s)",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
         "identity:list_roles_for_trust",
-        "(rule:admin_required) or (role:reader and system_scope:all or user_id:%(target.trust.trustor_user_id)s or user_id:%(target.trust.trustee_user_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all or "
+        "user_id:%(target.trust.trustor_user_id)s or "
+        "user_id:%(target.trust.trustee_user_id)s)",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
         "identity:get_role_for_trust",
-        "(rule:admin_required) or (role:reader and system_scope:all or user_id:%(target.trust.trustor_user_id)s or user_id:%(target.trust.trustee_user_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all or "
+        "user_id:%(target.trust.trustor_user_id)s or "
+        "user_id:%(target.trust.trustee_user_id)s)",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
@@ -436,17 +527,21 @@ RULES = (
     ),
     Rule(
         "identity:get_trust",
-        "(rule:admin_required) or (role:reader and system_scope:all or user_id:%(target.trust.trustor_user_id)s or user_id:%(target.trust.trustee_user_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all or "
+        "user_id:%(target.trust.trustor_user_id)s or "
+        "user_id:%(target.trust.trustee_user_id)s)",
         SYSTEM_OR_PROJECT,
     ),
     Rule(
         "identity:get_user",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and token.domain.id:%(target.user.domain_id)s) or user_id:%(target.user.id)s",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and token.domain.id:%(target.user.domain_id)s) or user_id:%(target.user.id)s",
         ALL,
     ),
     Rule(
         "identity:list_users",
-        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader and domain_id:%(target.domain_id)s)",
+        "(rule:admin_required) or (role:reader and system_scope:all) or (role:reader "
+        "and domain_id:%(target.domain_id)s)",
         ALL,
     ),
     Rule("identity:list_projects_for_user", ""),

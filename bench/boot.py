@@ -143,8 +143,8 @@ def show(figures: list[Figure]) -> None:
     )
     for figure in figures:
         print(
-            f"{figure.image_gb:>7} GB {figure.servers:>8} {figure.boot_p50_s:>8.2f} s {figure.boot_max_s:>8.2f} s"
-            f" {figure.both_p50_s:>16.2f} s"
+            f"{figure.image_gb:>7} GB {figure.servers:>8} {figure.boot_p50_s:>8.2f} s "
+            f"{figure.boot_max_s:>8.2f} s {figure.both_p50_s:>16.2f} s"
         )
     print(
         f"Nova's own gate publishes a median of {NOVA_S} s for boot + delete, by the same method."

@@ -47,8 +47,8 @@ KINDS = {
     ".html": "text/html; charset=utf-8",
 }
 POLICY = (
-    "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
-    "connect-src 'self' ws: wss:; base-uri 'none'; frame-ancestors 'self'"
+    "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src "
+    "'self' data:; connect-src 'self' ws: wss:; base-uri 'none'; frame-ancestors 'self'"
 )
 JOINED_MAX = 4  # Connections per token: the page, its reconnect attempt and an observer.
 LOOK_S = 2.0  # Interval between checks for a revoked login.

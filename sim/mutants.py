@@ -21,7 +21,9 @@ MUTANTS = {
     "no-doubt": "a device that may have forgotten records takes part in decisions",
     "damage-is-torn": "recovery cuts a log at the first record that cannot be read",
     "cache-is-evidence": "what a failed write left in memory counts as written",
-    "versions-unfenced": "a container begins to keep versions without a word to who remembers that it did not",
+    "versions-unfenced": (
+        "a container begins to keep versions without a word to who remembers that it did not"
+    ),
     "locks-by-own-clock": "a retention ends when the clock of one proxy says so",
     "index-trusted": "an index is trusted whatever has happened to its disk",
 }

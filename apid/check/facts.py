@@ -24,7 +24,9 @@ COLUMNS: Mapping[str, str] = {
     "compute_allocation": "consumer_id, provider_id, resource_class, used",
     "compute_work": JOB,
     "block_volume": "id, name, status, engine_id, group_id",
-    "block_snapshot": "id, name, volume_id, status, engine_id, engine_snapshot_id, group_snapshot_id",
+    "block_snapshot": (
+        "id, name, volume_id, status, engine_id, engine_snapshot_id, group_snapshot_id"
+    ),
     "block_attachment": "id, volume_id, instance_id, status, connection",
     "block_backup": "id, name, volume_id, status, container, prefix, engine_id, engine_snapshot_id",
     "block_unmanaged": "engine_id",

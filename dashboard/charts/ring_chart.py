@@ -158,7 +158,10 @@ def space(history: Sequence[tuple[int, int, int]], full_in_s: float | None) -> C
     used, total = history[-1][1], history[-1][1] + history[-1][2]
 
     def point(after_s: float, used_bytes: float) -> str:
-        return f"{600 * after_s / (past_s + future_s):.1f} {100 - 100 * min(used_bytes, total) / total:.1f}"
+        return (
+            f"{600 * after_s / (past_s + future_s):.1f} "
+            f"{100 - 100 * min(used_bytes, total) / total:.1f}"
+        )
 
     line = "L".join(point((us - begin_us) / 1e6, used_bytes) for us, used_bytes, _ in history)
     guess = ""

@@ -69,7 +69,9 @@ NAMESPACES: tuple[Row, ...] = (
             ),
             "os_shutdown_timeout": {
                 "title": "Shutdown timeout",
-                "description": "Seconds to wait for a clean shutdown before the guest is powered off.",
+                "description": (
+                    "Seconds to wait for a clean shutdown before the guest is powered off."
+                ),
                 "type": "integer",
                 "minimum": 0,
                 "maximum": 9999,
@@ -93,7 +95,9 @@ NAMESPACES: tuple[Row, ...] = (
     {
         "namespace": "OS::Compute::Aggregate",
         "display_name": "Host aggregates",
-        "description": "Servers with these flavor properties run in aggregates with matching metadata.",
+        "description": (
+            "Servers with these flavor properties run in aggregates with matching metadata."
+        ),
         "resource_type_associations": [
             {"name": AGGREGATE},
             {"name": FLAVOR, "prefix": "aggregate_instance_extra_specs:"},

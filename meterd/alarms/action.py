@@ -22,7 +22,9 @@ TRUST = "trust+"
 NOT_BUILT = {
     "zaqar": "this cloud has no message queues",
     "trust+zaqar": "this cloud has no message queues",
-    "trust+heat": "it belongs to alarms on members of load balancers, which this cloud does not have",
+    "trust+heat": (
+        "it belongs to alarms on members of load balancers, which this cloud does not have"
+    ),
 }
 UNVERIFIED = "aodh-alarm-ssl-verify=0"
 # Signal paths: one with an embedded secret, and the API path that requires authorisation.

@@ -154,7 +154,9 @@ def host_lines(network: Network, port: Port, dns_name: str) -> Iterator[str]:
             continue
         address = values.address(fixed_ip.address)
         address_field = address if subnet.ip_version == 4 else f"[{address}]"
-        yield f"{values.mac(port.mac)},{host_name(dns_name, address).label}.{DOMAIN},{address_field}"
+        yield (
+            f"{values.mac(port.mac)},{host_name(dns_name, address).label}.{DOMAIN},{address_field}"
+        )
 
 
 def name_lines(port: Port, dns_name: str) -> Iterator[str]:

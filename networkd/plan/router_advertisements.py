@@ -36,7 +36,10 @@ def service(router: Router, networks: dict[str, Network], space: str) -> Service
         if network is None:
             continue
         ranges = [
-            f"dhcp-range={parsed.network_address},{MODES[subnet.ipv6_ra_mode]},{max(parsed.prefixlen, 64)},1800s"
+            (
+                f"dhcp-range={parsed.network_address},{MODES[subnet.ipv6_ra_mode]},"
+                f"{max(parsed.prefixlen, 64)},1800s"
+            )
             for subnet in network.subnets
             if subnet.ipv6_ra_mode in MODES and _leads(leg, subnet)
             for parsed in [ip_network(subnet.cidr)]

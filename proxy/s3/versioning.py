@@ -163,7 +163,10 @@ def _version(call: Call, row: VersionRow, summary: VersionSummary, form: Form) -
         + element("VersionId", format_version_id(summary.version_id))
         + element("IsLatest", "true" if row.is_latest else "false")
         + element("LastModified", xml_date(summary.modified_us))
-        + f"<Owner>{element('ID', canonical_id(call.account))}{element('DisplayName', name)}</Owner>"
+        + (
+            f"<Owner>{element('ID', canonical_id(call.account))}"
+            f"{element('DisplayName', name)}</Owner>"
+        )
     )
     if summary.marker:
         return f"<DeleteMarker>{fields}</DeleteMarker>"

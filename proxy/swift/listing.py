@@ -155,7 +155,10 @@ def _element(tag: str, fields: Sequence[tuple[str, object]]) -> str:
 
 def _xml_row(entry: Entry) -> str:
     if isinstance(entry, SubdirEntry):
-        return f"<subdir name={_attribute(entry.subdir)}><name>{xml_text(entry.subdir)}</name></subdir>"
+        return (
+            "<subdir "
+            f"name={_attribute(entry.subdir)}><name>{xml_text(entry.subdir)}</name></subdir>"
+        )
     if isinstance(entry, ContainerEntry):
         names = ("name", "count", "bytes", "last_modified", "storage_policy")
         return _element("container", [(name, getattr(entry, name)) for name in names])

@@ -283,10 +283,11 @@ def line_of(figures: Figures) -> str:
     """Format the measurements as a row of the report table."""
     eta = "-" if figures.eta_error is None else f"{figures.eta_error:.0%}"
     text = (
-        f"{figures.change:<26} {figures.planned_bytes / 1e6:>8.1f} {figures.moved_bytes / 1e6:>8.1f} "
-        f"{figures.moved_share:>6.3f} {figures.seconds:>7.1f} {eta:>5} {figures.operations:>6} "
-        f"{figures.attempts_failed:>6} {figures.p99_quiet_ms:>8.0f} {figures.p99_ms:>6.0f}  "
-        f"{'ok' if figures.good else 'FAILED'}"
+        f"{figures.change:<26} {figures.planned_bytes / 1e6:>8.1f} "
+        f"{figures.moved_bytes / 1e6:>8.1f} {figures.moved_share:>6.3f} "
+        f"{figures.seconds:>7.1f} {eta:>5} {figures.operations:>6} "
+        f"{figures.attempts_failed:>6} {figures.p99_quiet_ms:>8.0f} "
+        f"{figures.p99_ms:>6.0f}  {'ok' if figures.good else 'FAILED'}"
     )
     return "\n".join([text, *(f"    {failure}" for failure in figures.failures)])
 

@@ -18,7 +18,10 @@ from stackd.tables import change_set
 TABLE = change_set.change_set
 AVAILABLE, UNAVAILABLE = "AVAILABLE", "UNAVAILABLE"
 COMPLETE, FAILED = "CREATE_COMPLETE", "FAILED"
-NOTHING = "The submitted information didn't contain changes. Submit different information to create a change set."
+NOTHING = (
+    "The submitted information didn't contain changes. Submit different information to "
+    "create a change set."
+)
 SETS_MAX = 100  # Per stack.
 
 

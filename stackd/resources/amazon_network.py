@@ -53,7 +53,9 @@ class Vpc(ResourceType):
     attributes: ClassVar = {
         "VpcId": "",
         "CidrBlock": "",
-        "DefaultSecurityGroup": "the project's default security group, which allows traffic between its members",
+        "DefaultSecurityGroup": (
+            "the project's default security group, which allows traffic between its members"
+        ),
     }
 
     async def create(self, task: ResourceContext) -> str:

@@ -22,10 +22,11 @@ def rclone_config(cloud: RunningCloud, where: Path) -> Path:
     env = cloud.env
     path = where / "rclone.conf"
     path.write_text(
-        f"[s3]\ntype = s3\nprovider = Other\naccess_key_id = {env['AWS_ACCESS_KEY_ID']}\n"
-        f"secret_access_key = {env['AWS_SECRET_ACCESS_KEY']}\nendpoint = {env['AWS_ENDPOINT_URL']}\n"
-        f"[swift]\ntype = swift\nuser = {env['ST_USER']}\nkey = {env['ST_KEY']}\n"
-        f"auth = {env['ST_AUTH']}\n"
+        "[s3]\ntype = s3\nprovider = Other\naccess_key_id = "
+        f"{env['AWS_ACCESS_KEY_ID']}\nsecret_access_key = "
+        f"{env['AWS_SECRET_ACCESS_KEY']}\nendpoint = "
+        f"{env['AWS_ENDPOINT_URL']}\n[swift]\ntype = swift\nuser = "
+        f"{env['ST_USER']}\nkey = {env['ST_KEY']}\nauth = {env['ST_AUTH']}\n"
     )
     return path
 

@@ -20,7 +20,10 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 # For fields that allow at most 64 characters and no slash.
 SHORT = "'\"><img id=owned src=x onerror=alert(1)>{{191*7}}"
-LONG = f"</title></textarea></pre></svg>{SHORT}<script src=//evil.test/a></script>{{% raw %}}${{191*7}}"
+LONG = (
+    f"</title></textarea></pre></svg>{SHORT}<script src=//evil.test/a></script>{{% raw "
+    "%}${191*7}"
+)
 LINK = "javascript:alert(1)//https://evil.test/"
 QUERIES = ("begins", "below", "in", "name", "object", "part", "prefix", "project", "server", "id")
 LEFT_OUT = ("/download", "/screen")  # These paths lead away from the console.

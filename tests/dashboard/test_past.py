@@ -117,7 +117,10 @@ def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
         site.run(put(snapshots.TABLE, status, snapshots.TABLE.c.volume_id == volume))
         assert bool(admin.get(volume_path).values(again)) == (status == "creating")
     site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
-    after = f"{volume_path}?{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
+    after = (
+        f"{volume_path}?"
+        f"{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
+    )
     page = admin.get(after)
     assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])
     site.env.advance(DETACH_S + 1)

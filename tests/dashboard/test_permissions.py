@@ -58,8 +58,14 @@ def policy_of(*policy_statements: dict[str, Any]) -> str:
             "role/backup of project demo may read all objects",
         ),
         ({"Action": "s3:ListBucket", "Resource": PLACE}, "Everyone may list the bucket itself"),
-        ({"Action": "s3:*", "Resource": f"{PLACE}/a*"}, "Everyone may perform all actions on objects with the prefix “a”"),
-        ({"Action": "s3:Get*", **NARROW}, "Everyone may use s3:Get* with all objects, with conditions"),
+        ({"Action": "s3:*", "Resource": f"{PLACE}/a*"}, (
+"Everyone may perform all actions on objects with the "
+"prefix “a”"
+)),
+        ({"Action": "s3:Get*", **NARROW}, (
+"Everyone may use s3:Get* with all objects, with "
+"conditions"
+)),
         ({"Resource": f"{PLACE}/a?b*"}, "Everyone may read “a?b*”"),
         ({"Principal": {"AWS": ["*", PROJECT]}}, "Everyone may read all objects"),
     ],

@@ -20,6 +20,7 @@ def upgrade() -> None:
             sa.Column("owned_us", sa.BigInteger(), server_default="0", nullable=False)
         )
     op.execute(
-        "UPDATE block_volume SET owned_us = COALESCE((SELECT MAX(one.created_us) FROM block_transfer AS one"
-        " WHERE one.volume_id = block_volume.id AND one.accepted), block_volume.created_us)"
+        "UPDATE block_volume SET owned_us = COALESCE((SELECT MAX(one.created_us) FROM "
+        "block_transfer AS one WHERE one.volume_id = block_volume.id AND one.accepted), "
+        "block_volume.created_us)"
     )

@@ -126,12 +126,18 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "volume-left-over",
         {"data": {"id": "Z", "service": "block-storage", "size": 4096}},
-        "the ring stores volume Z (4096 bytes) for block storage, but no volume or snapshot references it",
+        (
+            "the ring stores volume Z (4096 bytes) for block storage, but no volume or "
+            "snapshot references it"
+        ),
     ),
     (
         "image-left-over",
         {"data": {"id": "image-2", "service": "images", "size": 4096}},
-        "the ring stores volume image-2 (4096 bytes) for the image service, but no image references it",
+        (
+            "the ring stores volume image-2 (4096 bytes) for the image service, but no "
+            "image references it"
+        ),
     ),
     (
         "position-left-over",
@@ -143,7 +149,11 @@ CASES: list[tuple[str, Edits, str]] = [
         {("block_volume", 1): {"status": "in-use"}},
         "volume data (W) is in-use, but its attachments imply status available",
     ),
-    ("volume-stuck", {("block_volume", 1): {"status": "extending"}}, "volume data (W) is extending, but no job is processing it"),
+    (
+        "volume-stuck",
+        {("block_volume", 1): {"status": "extending"}},
+        ("volume data (W) is extending, but no job is processing it"),
+    ),
     ("snapshot-stuck", {("block_snapshot", 0): {"status": "deleting"}}, "(X) of volume W is del"),
     ("backup-stuck", {("block_backup", 0): {"status": "restoring"}}, "(B) of volume W is restor"),
     ("image-stuck", {("image_image", 1): {"status": "saving"}}, "image mine (Q) is saving"),
@@ -220,7 +230,11 @@ CASES: list[tuple[str, Edits, str]] = [
         {("network_address", 0): {"address": "10.0.0.6"}},
         "differ from the port",
     ),
-    ("interface-addresses", {("compute_nic", 0): {"addresses": []}}, "the addresses of server web (S) at port P differ from the port's addresses"),
+    (
+        "interface-addresses",
+        {("compute_nic", 0): {"addresses": []}},
+        ("the addresses of server web (S) at port P differ from the port's addresses"),
+    ),
     (
         "port-of-deleted-server",
         {("network_port", 3): {"device_id": "GONE", "device_owner": "compute:nova"}},
@@ -296,8 +310,16 @@ CASES: list[tuple[str, Edits, str]] = [
         {"compute_told": {"host": "h1", "server_id": "GONE"}},
         "host h1 has not completed the requested removal of the guest of server old (GONE)",
     ),
-    ("machine-lacks-disk", {("plugged", 0): None}, "server web (S) has volume V as /dev/vda, but its guest on host h1 does not"),
-    ("machine-lacks-interface", {("plugged", 1): None}, "server web (S) has an interface at port P, but its guest on host h1 does not"),
+    (
+        "machine-lacks-disk",
+        {("plugged", 0): None},
+        ("server web (S) has volume V as /dev/vda, but its guest on host h1 does not"),
+    ),
+    (
+        "machine-lacks-interface",
+        {("plugged", 1): None},
+        ("server web (S) has an interface at port P, but its guest on host h1 does not"),
+    ),
     (
         "machine-has-foreign-device",
         {"plugged": {"server_id": "S", "host": "h1", "device_id": "A7"}},

@@ -79,9 +79,7 @@ def test_no_valid_host_fault_explains_each_hosts_shortfall(small: ComputeHarness
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
     row = small.boot(flavorRef="9")
     assert row["status"] == "ERROR"
-    assert (
-        "host1: 65536 MB of RAM exceed the host's per-server maximum" in row["fault"]["message"]
-    )
+    assert "host1: 65536 MB of RAM exceed the host's per-server maximum" in row["fault"]["message"]
     assert small.networks.ports == {}
     explanation = small.call("GET", f"/why/{row['id']}", who="service", prefix="/compute").body
     assert {reason["filter"] for reason in explanation["reasons"]} == {"room"}

@@ -69,7 +69,8 @@ def test_changed_stored_format_requires_a_new_version() -> None:
     fields = [resolve(path).__struct_encode_fields__ for path in STORED_RECORDS]
     fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
     assert (max(FINGERPRINTS), FINGERPRINTS[DATA_FORMAT]) == (DATA_FORMAT, fingerprint), (
-        "A stored format has changed: raise DATA_FORMAT and add its fingerprint (docs/operations/upgrade.md)."
+        "A stored format has changed: raise DATA_FORMAT and add its fingerprint "
+        "(docs/operations/upgrade.md)."
     )
 
 

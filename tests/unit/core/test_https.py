@@ -97,7 +97,10 @@ def test_large_bodies_in_both_directions(files):
                 "127.0.0.1", port, ssl=believing(files), server_hostname="127.0.0.1"
             )
             for _ in range(2):  # Both requests use one connection.
-                head = f"PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: {size}\r\n\r\n"
+                head = (
+                    "PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: "
+                    f"{size}\r\n\r\n"
+                )
                 writer.write(head.encode())
                 assert (await read_answer(reader))[0] == 100
                 writer.write(sent)

@@ -124,7 +124,10 @@ def test_invalid_rule_raises_value_error(rule: Rule) -> None:
             Rule("ingress", "IPv4", "tcp", 22, 22, ("192.0.2.0/24",)),
             [
                 "meta nfproto ipv4 ct original ip saddr 192.0.2.0/24 meta l4proto 6 th sport 22 ",
-                "meta nfproto ipv4 ct original ip saddr 192.0.2.0/24 ct state related ct original protocol 6 ",
+                (
+                    "meta nfproto ipv4 ct original ip saddr 192.0.2.0/24 ct state related "
+                    "ct original protocol 6 "
+                ),
             ],
         ),
         (Rule("egress", "IPv6", "udp"), ["meta nfproto ipv6 ct original protocol 17 "]),

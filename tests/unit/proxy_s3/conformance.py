@@ -22,7 +22,10 @@ def renewed(page: str) -> str:
     """Return the page updated from the routing table, with its remarks preserved."""
     remarks = dict(_ROW.findall(page))
     rows = [
-        f"| {name} | {'yes' if OPERATIONS[name].built else 'no (501)'} | {remarks.get(name, '')} |\n"
+        (
+            f"| {name} | {'yes' if OPERATIONS[name].built else 'no (501)'} | "
+            f"{remarks.get(name, '')} |\n"
+        )
         for name in sorted(OPERATIONS)
     ]
     first, *rest = _ROW.finditer(page)

@@ -30,14 +30,18 @@ def encode(fields, file=b"content", *, filename="name.txt", tail=(), boundary=BO
         )
     if file is not None:
         parts.append(
-            f'--{boundary}\r\nContent-Disposition: form-data; name="file"; filename="{filename}"\r\n'
-            "Content-Type: text/plain\r\n\r\n".encode()
+            (
+                f'--{boundary}\r\nContent-Disposition: form-data; name="file"; '
+                f'filename="{filename}"\r\nContent-Type: text/plain\r\n\r\n'
+            ).encode()
             + file
             + b"\r\n"
         )
     for name, value in tail:
         parts.append(
-            f'--{boundary}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'.encode()
+            (
+                f'--{boundary}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'
+            ).encode()
         )
     return b"".join(parts) + f"--{boundary}--\r\n".encode()
 

@@ -126,7 +126,10 @@ def test_ranged_data_and_nested_segments(box):
         ([{"path": 1}], 'Index 0: "path" must be a string\n'),
         (
             [{"path": "/s"}],
-            "Index 0: path does not refer to an object. Path must be of the form /container/object.\n",
+            (
+                "Index 0: path does not refer to an object. Path must be of the form "
+                "/container/object.\n"
+            ),
         ),
         ([{"path": "/s/a", "size_bytes": "x"}], "Index 0: invalid size_bytes\n"),
         (

@@ -183,7 +183,10 @@ def test_version_id_is_rejected_with_temp_url_or_segment_delete(box):
     assert box("DELETE", "c", "o", query=query).status == 501
     box("POST", "c", headers={"X-Container-Meta-Temp-Url-Key": "k"})
     text = f"GET\n9999999999\n/v1/{box.account}/c/o"
-    signed = f"temp_url_expires=9999999999&temp_url_sig={hmac.new(b'k', text.encode(), 'sha256').hexdigest()}"
+    signed = (
+        "temp_url_expires=9999999999&temp_url_sig="
+        f"{hmac.new(b'k', text.encode(), 'sha256').hexdigest()}"
+    )
     assert box("GET", "c", "o", query=signed, token=False).body == b"one"
     more = f"{signed}&version-id={version}"
     assert box("GET", "c", "o", query=more, token=False).status == 400
