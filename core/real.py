@@ -726,12 +726,12 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     It writes and syncs a temporary file, renames it, and syncs the directory.
 
     Raises:
-        OSError: The write failed. The old file is intact, and no temporary file remains.
+        OSError: The write failed. No temporary file remains. The old file is intact unless only
+            the final directory sync failed, in which case the new content may be in place.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_native_id()}.tmp")
-    temporary.unlink(
-        missing_ok=True
-    )  # Remove a leftover from an earlier process, or a symlink planted to mislead root.
+    # Remove a leftover from an earlier process, or a symlink planted to mislead root.
+    temporary.unlink(missing_ok=True)
     fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         try:

@@ -527,7 +527,7 @@ class Host:
         relays: dict[str, RelayCall] | None = None,
         owners: dict[str, str] | None = None,
     ) -> None:
-        """Durably update the exports file. On OSError, nothing has changed."""
+        """Durably update the exports file. On OSError, the in-memory state is unchanged."""
         calls = self._calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners

@@ -1,8 +1,8 @@
 """State machines as tables of events with their source and target states. Pure.
 
-A service lists the events of a resource type (see `blockd/states.py`) and changes a status only
-through `core.sql.rows.transition`. That function checks and updates the status in one statement, so
-it never acts on a stale state.
+A service lists the events of a resource type (see `blockd/states.py`) and applies them with
+`core.sql.rows.transition`. That function checks and updates the status in one statement, so it
+never acts on a stale state. The block storage and network services use it.
 """
 
 from __future__ import annotations

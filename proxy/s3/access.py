@@ -193,7 +193,7 @@ async def _document(call: Call) -> Node:
 
 
 def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None:
-    """Reject an ACL if the bucket disables ACLs, or blocks public ones and it is one."""
+    """Reject a non-private ACL if ACLs are disabled, and a public ACL if those are blocked."""
     if not ownership.has_acls(bucket) and grants != lists.private(owner):
         raise S3Error("AccessControlListNotSupported")
     if block_of(bucket).block_acls and lists.is_public(grants):
