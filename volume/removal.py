@@ -31,7 +31,7 @@ async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
     Raises:
         NotFound: The volume does not exist.
         Conflict: The volume has snapshots (HasSnapshots).
-        Overtaken: The volume has a later writer than `after`.
+        Overtaken: Another writer has opened the volume since the writer named by `after`.
     """
     for _ in range(TRIES):
         loaded = await site.states.load(volume_id)

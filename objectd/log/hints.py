@@ -100,7 +100,7 @@ class HintWriter:
 
     @property
     def worth_it(self) -> bool:
-        """Whether the hint so far is much shorter than the segment."""
+        """Whether the hint is small enough, relative to its segment, to be worth writing."""
         return self.size * WORTH_SHARE <= self._log.segment_bytes(self._segment)
 
     def step(self) -> int:
