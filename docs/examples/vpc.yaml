@@ -1,5 +1,5 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: A network with a way out, a security group and a volume.
+Description: A network with an external gateway, a security group and a volume.
 
 Parameters:
   Range:
