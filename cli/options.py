@@ -38,7 +38,7 @@ def _data_option(
         "--data",
         type=click.Path(file_okay=False, path_type=Path),
         default=default_data,
-        show_default="this user's or machine's cloud",
+        show_default="auto-detected",
         help="Data directory.",
         callback=callback,
     )(command)
@@ -72,5 +72,5 @@ def without_option(command: Command) -> Command:
         "--without",
         multiple=True,
         type=click.Choice([COMPUTE]),
-        help="Disable the compute and network services here.",
+        help="Disable compute and networking.",
     )(command)

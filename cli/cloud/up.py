@@ -71,7 +71,7 @@ DATABASE = "postgresql+asyncpg://"
 @click.option("--plain-links", is_flag=True, help="Disable TLS for inter-node storage traffic.")
 @click.option("--name", help="Node name. [default: hostname]")
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
-@click.option("--region", default=REGION, show_default=True, help="Region name shown to clients.")
+@click.option("--region", default=REGION, show_default=True, help="Region name.")
 @without_option
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
 @click.option(

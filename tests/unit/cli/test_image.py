@@ -80,7 +80,7 @@ def test_ambiguous_or_unmatched_product_is_rejected(mirror: WebServer, tmp_path:
 
 def test_download_with_wrong_hash_is_rejected(mirror: WebServer, tmp_path: Path) -> None:
     mirror.files["/images/server/noble.img"] = b"x" + made.qcow2()[1:]
-    with pytest.raises(Refused, match="hash"):
+    with pytest.raises(Refused, match="checksum"):
         located(f"{mirror.url}/images/streams/v1/index.json", "*:amd64", tmp_path, CONSOLE)
 
 

@@ -265,9 +265,9 @@ def test_a_key_is_located_under_a_policy(operator: Operator) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (("locate",), "Give either"),
-        (("locate", "a", "--key", "00"), "Give either"),
-        (("locate", "a", "b", "c", "d"), "Give either"),
+        (("locate",), "Specify either"),
+        (("locate", "a", "--key", "00"), "Specify either"),
+        (("locate", "a", "b", "c", "d"), "Specify either"),
         (("locate", "--key", "zz"), "hexadecimal"),
         (("locate", "--key", "00", "--policy", "no"), "no policy no"),
         (("set-weight", "9", "1"), "no device 9"),
@@ -353,7 +353,7 @@ def test_plan_warns_that_two_machines_cannot_lose_a_node(tmp_path: Path) -> None
     assert operator.json("plan")["cannot_lose"] == []
     add_node(alpha, tmp_path / "beta", "beta")
     assert operator.json("plan")["cannot_lose"] == ["alpha"]
-    assert "stops when alpha is away" in operator.ok("plan")
+    assert "stops when alpha is down" in operator.ok("plan")
     add_node(alpha, tmp_path / "gamma", "gamma", "h:9")
     assert operator.json("plan")["cannot_lose"] == []
 

@@ -142,7 +142,7 @@ def test_failed_start_shows_only_the_failed_daemons_logs(tmp_path: Path) -> None
         "  apid.log: 2",
         "  apid.log: 3",
         "  apid.log: the database is newer",
-        f"More in {installation.logs}.",
+        f"Full logs are in {installation.logs}.",
     ]
 
 

@@ -150,7 +150,7 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
         if not done.returncode:
             break
     assert (write > 3, places) == (True, {("alpha", 7)})
-    with pytest.raises(Conflict, match="--zone changes"):
+    with pytest.raises(Conflict, match="to change --zone"):
         check_unchanged(installation, {"zone": 0}, {})
 
 
