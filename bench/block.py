@@ -140,7 +140,8 @@ def fio(uri: str, words: str, size: int, seconds: float, scratch: Path) -> dict[
         [
             "fio", "--name=bench", "--ioengine=nbd", f"--uri={uri}", f"--size={size}",
             "--randrepeat=0", "--norandommap", "--output-format=json", f"--aux-path={scratch}",
-            *([f"--runtime={seconds * 1000:.0f}ms", "--time_based"] if seconds else []), *words.split(),
+            *([f"--runtime={seconds * 1000:.0f}ms", "--time_based"] if seconds else []),
+            *words.split(),
         ],
         capture_output=True,
         text=True,

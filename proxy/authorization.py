@@ -31,7 +31,8 @@ from store.contract import Check, Store
 from store.record import UPLOADS, ListQuery, ObjectName, ObjectRecord
 
 SECOND_US = 1_000_000
-# A trusted proxy does not report the client's TLS version. docs/operations/https.md requires this minimum.
+# A trusted proxy does not report the client's TLS version. docs/operations/https.md requires this
+# minimum.
 PROXIED_TLS_VERSION = "1.2"
 Context = Mapping[str, Sequence[str]]
 

@@ -1,8 +1,8 @@
 """Ring file format: one checksummed epoch that can be memory-mapped. Pure.
 
-The layout is in docs/reference/formats/ring.md. Equal epochs encode to equal bytes. Decoding verifies the
-checksum and every bound before trusting a field, and raises Corrupt with the file name on failure.
-Decoding does not copy: the epoch's tables are views into the input buffer.
+The layout is in docs/reference/formats/ring.md. Equal epochs encode to equal bytes. Decoding
+verifies the checksum and every bound before trusting a field, and raises Corrupt with the file name
+on failure. Decoding does not copy: the epoch's tables are views into the input buffer.
 """
 
 from __future__ import annotations

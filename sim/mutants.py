@@ -16,7 +16,9 @@ MUTANTS = {
     "unconfirmed-refusal": "a failed condition is answered from an unconfirmed record",
     "hand-off-votes": "a stand-in counts as one of an index range's replicas",
     "digest-ignores-versions": "the digest of a range depends on its names only",
-    "no-catch-up": "the new replicas stand alone before joiners have learned what the old ones hold",
+    "no-catch-up": (
+        "the new replicas stand alone before joiners have learned what the old ones hold"
+    ),
     "tombstone-early": "tombstones go when a majority of the replicas hold them",
     "no-doubt": "a device that may have forgotten records takes part in decisions",
     "damage-is-torn": "recovery cuts a log at the first record that cannot be read",

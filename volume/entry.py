@@ -1,8 +1,8 @@
 """Encoding of log entries: data blocks, a footer and a trailer. Pure.
 
 The trailer (length and checksum of the footer) ends the object, so recovery needs only the object's
-tail. All numbers are little-endian, and docs/internals/volumes-engine.md has the layout. There are three
-kinds of entry:
+tail. All numbers are little-endian, and docs/internals/volumes-engine.md has the layout. There are
+three kinds of entry:
 
 - DATA: runs that were written or zeroed.
 - MOVE: runs that the garbage collector copied. Each applies only where the map still points to its

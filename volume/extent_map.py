@@ -1,8 +1,8 @@
 """The map from a volume's blocks to their addresses. Pure.
 
 It consists of fixed-span leaves, each created on the first write to its span. The map is compact
-(figures in docs/internals/volumes-engine.md), exact, and fast for single blocks. Zeroing a range that was
-never written records nothing, because it already reads as zeros.
+(figures in docs/internals/volumes-engine.md), exact, and fast for single blocks. Zeroing a range
+that was never written records nothing, because it already reads as zeros.
 """
 
 from __future__ import annotations

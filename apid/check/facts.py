@@ -13,7 +13,8 @@ Facts = Mapping[str, Iterable[tuple[object, ...]]]
 
 JOB = "id, kind, subject_id, parameters, lease_us, deadline_us"
 COLUMNS: Mapping[str, str] = {
-    "compute_server": """id, name, vm_state, task_state, host, old_host, old_flavor, seen_power, seen, seen_fault,
+    "compute_server": """id, name, vm_state, task_state, host, old_host, old_flavor, seen_power,
+        seen, seen_fault,
         present, updated_us, deleted_us""",
     "compute_disk": "id, server_id, volume_id, attachment_id, device, plugged, boot_index, hidden",
     "compute_nic": "id, server_id, port_id, mac, addresses",

@@ -117,7 +117,8 @@ VOLUMES: Mapping[str, Rule] = {
     ),
     "volume-stuck": Rule(
         "volume {name} ({id}) is {status}, but no job is processing it",
-        """SELECT id, name, status, group_id FROM block_volume WHERE status IN ('creating', 'deleting',
+        """SELECT id, name, status, group_id FROM block_volume
+        WHERE status IN ('creating', 'deleting',
         'extending', 'reverting', 'downloading', 'uploading', 'restoring-backup') OR
         (status = 'backing-up' AND id NOT IN (
         SELECT volume_id FROM block_backup WHERE status = 'creating'))""",
@@ -144,7 +145,8 @@ VOLUMES: Mapping[str, Rule] = {
     "image-queued": Rule(
         "image {name} ({id}) is queued, but no upload is pending",
         """SELECT i.id, i.name FROM image_image i, seen.now WHERE status = 'queued'
-        AND (created_us < us - 86400000000 OR json_extract(properties, '$.image_type') IS NOT NULL)""",
+        AND (created_us < us - 86400000000 OR json_extract(properties, '$.image_type') IS NOT
+        NULL)""",
     ),
 }
 
@@ -179,10 +181,12 @@ ATTACHMENTS: Mapping[str, Rule] = {
     "attachment-unknown-to-server": Rule(
         "volume {volume} ({volume_id}) is {status} for server {server} ({server_id}), but the "
         "server does not list the volume",
-        """SELECT a.id, a.volume_id, v.name AS volume, a.status, s.id AS server_id, s.name AS server,
+        """SELECT a.id, a.volume_id, v.name AS volume, a.status, s.id AS server_id, s.name AS
+        server,
         a.status = 'reserved' AS certain FROM block_attachment a
         JOIN block_volume v ON v.id = a.volume_id JOIN server s ON s.id = a.instance_id
-        WHERE a.id NOT IN (SELECT attachment_id FROM compute_disk WHERE attachment_id IS NOT NULL)""",
+        WHERE a.id NOT IN (SELECT attachment_id FROM compute_disk
+        WHERE attachment_id IS NOT NULL)""",
         "the attachment is deleted",
     ),
     "attachment-without-export": Rule(
@@ -239,13 +243,15 @@ INTERFACES: Mapping[str, Rule] = {
         "port {name} ({id}) belongs to server {server} ({server_id}), which was deleted",
         """SELECT p.id, p.name, s.id AS server_id, s.name AS server FROM network_port p
         JOIN compute_server s ON s.id = p.device_id WHERE s.deleted_us > 0
-        AND p.device_owner LIKE 'compute:%' AND p.id NOT IN (SELECT port_id FROM interface WHERE port_id IS NOT NULL)""",
+        AND p.device_owner LIKE 'compute:%' AND p.id NOT IN (SELECT port_id FROM interface
+        WHERE port_id IS NOT NULL)""",
         "the port is released; delete it if you do not need it",
     ),
     "port-of-no-server": Rule(
         "port {name} ({id}) belongs to {server_id}, which is not a known server",
         """SELECT id, name, device_id AS server_id FROM network_port
-        WHERE device_owner LIKE 'compute:%' AND device_id != '' AND device_id NOT IN (SELECT id FROM compute_server)""",
+        WHERE device_owner LIKE 'compute:%' AND device_id != '' AND device_id NOT IN (SELECT id
+        FROM compute_server)""",
     ),
     "port-unknown-to-server": Rule(
         "port {name} ({id}) belongs to server {server} ({server_id}), which has no interface "
@@ -253,7 +259,8 @@ INTERFACES: Mapping[str, Rule] = {
         """SELECT p.id, p.name, s.id AS server_id, s.name AS server,
         (s.id, p.id) NOT IN (SELECT server_id, device_id FROM seen.plugged) AS certain
         FROM network_port p JOIN server s ON s.id = p.device_id
-        WHERE p.device_owner LIKE 'compute:%' AND p.id NOT IN (SELECT port_id FROM compute_nic WHERE port_id IS NOT NULL)""",
+        WHERE p.device_owner LIKE 'compute:%' AND p.id NOT IN (SELECT port_id FROM compute_nic
+        WHERE port_id IS NOT NULL)""",
         "the port is released; delete it if you do not need it",
     ),
     "port-unknown": Rule(
@@ -298,7 +305,8 @@ HOSTS: Mapping[str, Rule] = {
     "machine-missing": Rule(
         "server {name} ({id}) is {vm_state} on host {host}, but the host does not have its "
         "guest{fault}",
-        """SELECT id, name, vm_state, host, iif(seen_fault = '', '', ': ' || seen_fault) AS fault FROM server
+        """SELECT id, name, vm_state, host, iif(seen_fault = '', '', ': ' || seen_fault) AS fault
+        FROM server
         WHERE vm_state IN ('active', 'stopped', 'paused') AND host IN (SELECT name FROM seen.host)
         AND (id, host) NOT IN (SELECT server_id, host FROM seen.machine)""",
     ),

@@ -553,8 +553,8 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
     device = kernel_client()
     if device is not None:
         command(
-            "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export, "-persist",
-            "-timeout", "120", *(["-readonly"] if read_only else []),
+            "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export,
+            "-persist", "-timeout", "120", *(["-readonly"] if read_only else []),
         )  # fmt: skip
         wait_for(lambda: client_of(device) != "", DEVICE_S)
         attachment.device, attachment.pid, attachment.client = device, 0, client_of(device)
@@ -566,7 +566,8 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
         process = subprocess.Popen(
             [
                 "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
-                "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd", f"uri={uri_of(attachment)}", *RETRY,
+                "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd",
+                f"uri={uri_of(attachment)}", *RETRY,
             ],
             stdin=subprocess.DEVNULL,
             stdout=sink,

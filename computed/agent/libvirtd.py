@@ -53,7 +53,9 @@ while read -r source place kind rest; do
   case "$source:$kind" in /dev/*|*:fuse*) umount -l "$place" 2>/dev/null || true;; esac
 done </proc/self/mounts
 for name in run lib log cache etc; do
-  case $name in run) place=/run/libvirt;; etc) place=/etc/libvirt;; *) place=/var/$name/libvirt;; esac
+  case $name in
+    run) place=/run/libvirt;; etc) place=/etc/libvirt;; *) place=/var/$name/libvirt;;
+  esac
   mkdir -p "$place"
   case $name in cache) mount --bind "$2" "$place";; *) mount --bind "$1/$name" "$place";; esac
 done

@@ -17,7 +17,10 @@ HIDDEN = "***"
 _OWN = r"(?P<own>rs[a-z]?1\.)[A-Za-z0-9_=-]+"
 # Matches temp_url_sig, X-Amz-Signature, X-Amz-Security-Token, adminPass, client_secret,
 # access_token and others.
-_NAMES = "(?:token|passw(?:or)?d|adminpass|passcode|secret|signature|url_sig|auth[_-]key|authorization|cookie)[\\w.-]{0,40}"
+_NAMES = (
+    "(?:token|passw(?:or)?d|adminpass|passcode|secret|signature"
+    "|url_sig|auth[_-]key|authorization|cookie)[\\w.-]{0,40}"
+)
 _VALUE = r"""(?:b?"(?:[^"\\]|\\.)*"|b?'(?:[^'\\]|\\.)*'|[^\s&"',;)}\]]+)"""
 _NAMED = rf"""(?P<named>{_NAMES}(?:["']\s{{0,4}}[:,]\s{{0,4}}|=|%3D)){_VALUE}"""
 _HEADER = r"(?P<header>(?:authorization|cookie|-token|-key):\s{0,4})[^\r\n]+"

@@ -37,28 +37,28 @@ INTERVAL_S = (10, 3600)
 POLICY = "metering"  # Name of the archive policy that the file defines.
 
 DEFAULTS = """\
-# What this cloud measures of itself. `ringstack meter config` prints what holds.
-servers:                # asked of every host in one call for all guests
+# Metering settings. `ringstack meter config` prints the effective values.
+servers:                # polled with one call per host for all of its guests
   interval: 1 minute
   meters: all           # or a list of names
-levels:                 # volumes, snapshots, backups, images, floating addresses, objects
+levels:                 # volumes, snapshots, backups, images, floating IPs, objects
   interval: 5 minutes
   meters: all
-traffic:                # requests to the APIs and to the object store, and the bytes of objects, each minute
+traffic:                # API requests, object requests and object bytes, counted per minute
   meters: all
-archive_policy:         # named `metering`: how long, how finely and by which methods all this is shown
+archive_policy:         # retention, granularity and aggregation of the `metering` policy
   aggregation_methods: [mean, min, max, last, sum, "rate:mean"]
   definition:
     - {granularity: 1 minute, timespan: 30 days}
     - {granularity: 5 minutes, timespan: 90 days}
     - {granularity: 1 hour, timespan: 365 days}
-other_policies: {}      # a meter's name: another archive policy, for new metrics
+other_policies: {}      # maps a meter name to a different archive policy for new metrics
 batches:
-  timespan: 400 days    # for which what nodes have signed can be verified
+  timespan: 400 days    # how long signed batches from nodes remain verifiable
 usage:
-  timespan: 1100 days   # for which it is known who had what
-webhooks:               # of alarms: they reach what is public on the Internet, at the ports 80 and 443
-  allow: []             # and these networks (10.1.0.0/16), at any port
+  timespan: 1100 days   # how long usage records are retained
+webhooks:               # alarm webhooks may call public addresses on ports 80 and 443
+  allow: []             # additional networks (such as 10.1.0.0/16), on any port
   ports: [8000, 8080, 8443]
 """
 

@@ -1,9 +1,9 @@
 """Blocks: immutable objects that store the points of many metrics. Pure.
 
 Each metric has a timestamp column and a value column, and the block ends with an index. The format
-is described in docs/reference/formats/points.md. The same points always encode to the same bytes. A long
-series is split into consecutive chunks, so that any part can be read separately. Each column and
-the index have their own checksum.
+is described in docs/reference/formats/points.md. The same points always encode to the same bytes. A
+long series is split into consecutive chunks, so that any part can be read separately. Each column
+and the index have their own checksum.
 """
 
 from __future__ import annotations

@@ -24,16 +24,19 @@ from proxy.access.pattern import ANY, ONE, Context, Template, matches, template
 
 KEYS = frozenset(
     {
-        "aws:currenttime", "aws:epochtime", "aws:principalaccount", "aws:principalarn", "aws:referer", "aws:securetransport",
-        "aws:sourceip", "aws:useragent", "aws:userid", "aws:username", "s3:authtype", "s3:delimiter",
-        "s3:locationconstraint", "s3:max-keys", "s3:object-lock-legal-hold", "s3:object-lock-mode",
-        "s3:object-lock-remaining-retention-days", "s3:object-lock-retain-until-date", "s3:prefix", "s3:requestobjecttagkeys",
-        "s3:resourceaccount", "s3:signatureage", "s3:signatureversion", "s3:tlsversion", "s3:versionid", "s3:x-amz-acl",
-        "s3:x-amz-copy-source", "s3:x-amz-grant-full-control", "s3:x-amz-grant-read", "s3:x-amz-grant-read-acp",
-        "s3:x-amz-grant-write", "s3:x-amz-grant-write-acp", "s3:x-amz-metadata-directive", "s3:x-amz-server-side-encryption",
-        "s3:x-amz-server-side-encryption-aws-kms-key-id", "s3:x-amz-server-side-encryption-customer-algorithm",
-        "s3:x-amz-storage-class", "sts:externalid", "sts:rolesessionname",
-        "s3:if-match", "s3:if-none-match", "s3:objectcreationoperation",
+        "aws:currenttime", "aws:epochtime", "aws:principalaccount", "aws:principalarn",
+        "aws:referer", "aws:securetransport", "aws:sourceip", "aws:useragent", "aws:userid",
+        "aws:username", "s3:authtype", "s3:delimiter", "s3:locationconstraint", "s3:max-keys",
+        "s3:object-lock-legal-hold", "s3:object-lock-mode",
+        "s3:object-lock-remaining-retention-days", "s3:object-lock-retain-until-date", "s3:prefix",
+        "s3:requestobjecttagkeys", "s3:resourceaccount", "s3:signatureage", "s3:signatureversion",
+        "s3:tlsversion", "s3:versionid", "s3:x-amz-acl", "s3:x-amz-copy-source",
+        "s3:x-amz-grant-full-control", "s3:x-amz-grant-read", "s3:x-amz-grant-read-acp",
+        "s3:x-amz-grant-write", "s3:x-amz-grant-write-acp", "s3:x-amz-metadata-directive",
+        "s3:x-amz-server-side-encryption", "s3:x-amz-server-side-encryption-aws-kms-key-id",
+        "s3:x-amz-server-side-encryption-customer-algorithm", "s3:x-amz-storage-class",
+        "sts:externalid", "sts:rolesessionname", "s3:if-match", "s3:if-none-match",
+        "s3:objectcreationoperation",
     }
 )  # fmt: skip
 OBJECT_TAG = "s3:existingobjecttag/"

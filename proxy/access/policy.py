@@ -43,7 +43,8 @@ VERSIONS = ("2008-10-17", "2012-10-17")
 ARN_OF_BUCKETS = "arn:aws:s3:::"
 _FIXED_KEYS = frozenset(
     {
-        "aws:principalaccount", "aws:principalarn", "aws:userid", "s3:x-amz-server-side-encryption-aws-kms-key-id",
+        "aws:principalaccount", "aws:principalarn", "aws:userid",
+        "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )  # fmt: skip
 NOBODY = "anonymous"  # The `aws:userid` of an anonymous caller.
@@ -53,7 +54,8 @@ _FIXED_OPERATORS = frozenset(
 _FIELDS = frozenset({"Version", "Id", "Statement"})
 _STATEMENT_FIELDS = frozenset(
     {
-        "Sid", "Effect", "Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource", "Condition",
+        "Sid", "Effect", "Principal", "NotPrincipal", "Action", "NotAction", "Resource",
+        "NotResource", "Condition",
     }
 )  # fmt: skip
 _PRINCIPAL_TYPES = frozenset({"AWS", "CanonicalUser", "Service", "Federated"})

@@ -82,14 +82,15 @@ ACTIONS = {
 # Operations that their handlers authorize, per object or after parsing the request document.
 UNDECIDED = frozenset(
     {
-        "CreateBucket", "DeleteObjects", "PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold",
+        "CreateBucket", "DeleteObjects", "PutObjectTagging", "PutObjectRetention",
+        "PutObjectLegalHold",
     }
 )  # fmt: skip
 # Actions that have a different name when the request names a version.
 OF_VERSIONS = frozenset(
     {
-        "GetObject", "DeleteObject", "GetObjectAcl", "PutObjectAcl", "GetObjectTagging", "PutObjectTagging",
-        "DeleteObjectTagging", "GetObjectAttributes",
+        "GetObject", "DeleteObject", "GetObjectAcl", "PutObjectAcl", "GetObjectTagging",
+        "PutObjectTagging", "DeleteObjectTagging", "GetObjectAttributes",
     }
 )  # fmt: skip
 # Actions that accept a version id and keep their name.

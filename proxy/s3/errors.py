@@ -26,7 +26,8 @@ _NO_VALUE = re.compile("[\\x00-\\x08\\x0a-\\x1f\\x7f-\\x9f\\u2028\\u2029\\ud800-
 _OF_ABSENCE = {"NoSuchContainer": "NoSuchBucket", "NoSuchVersion": "NoSuchVersion"}
 _OF_ACCESS = frozenset(
     {
-        "InvalidArgument", "MalformedACLError", "MalformedPolicy", "NotImplemented", "UnresolvableGrantByEmailAddress",
+        "InvalidArgument", "MalformedACLError", "MalformedPolicy", "NotImplemented",
+        "UnresolvableGrantByEmailAddress",
     }
 )  # fmt: skip
 _OF_ENGINE = {"BodyTruncated": "IncompleteBody", "RequestTimeout": "RequestTimeout"}

@@ -35,12 +35,13 @@ from proxy.s3.sigv4 import (
 _PREFIX = b"AWS "
 _COVERED = frozenset(
     {
-        "accelerate", "acl", "analytics", "cors", "defaultObjectAcl", "delete", "inventory", "lifecycle",
-        "location", "logging", "metrics", "notification", "object-lock", "partNumber", "policy", "replication",
-        "requestPayment", "response-cache-control", "response-content-disposition",
-        "response-content-encoding", "response-content-language", "response-content-type",
-        "response-expires", "restore", "select", "select-type", "storageClass", "tagging", "torrent",
-        "uploadId", "uploads", "versionId", "versioning", "versions", "website",
+        "accelerate", "acl", "analytics", "cors", "defaultObjectAcl", "delete", "inventory",
+        "lifecycle", "location", "logging", "metrics", "notification", "object-lock", "partNumber",
+        "policy", "replication", "requestPayment", "response-cache-control",
+        "response-content-disposition", "response-content-encoding", "response-content-language",
+        "response-content-type", "response-expires", "restore", "select", "select-type",
+        "storageClass", "tagging", "torrent", "uploadId", "uploads", "versionId", "versioning",
+        "versions", "website",
     }
 )  # fmt: skip
 _HARMLESS = frozenset(

@@ -34,7 +34,8 @@ HTML = ("Content-Type", "text/html; charset=utf-8")
 MARK = b".s3-website"  # Substring of every website Host header.
 READS = frozenset({"GET", "HEAD"})
 CONDITIONS = (
-    b"range", b"if-range", b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since",
+    b"range", b"if-range", b"if-match", b"if-none-match", b"if-modified-since",
+    b"if-unmodified-since",
 )  # fmt: skip
 
 CallOf = Callable[[Request, Target, Identity, Verified], Call]

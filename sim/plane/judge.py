@@ -30,9 +30,12 @@ SEEN = {
     "written": "volume_id, mark",
 }
 THERE = """
-    SELECT id FROM block_volume UNION ALL SELECT id FROM block_snapshot UNION ALL SELECT id FROM block_backup
-    UNION ALL SELECT id FROM compute_server WHERE deleted_us = 0 UNION ALL SELECT id FROM network_port
-    UNION ALL SELECT id FROM network_floatingip UNION ALL SELECT id FROM image_image WHERE status != 'deleted'"""
+    SELECT id FROM block_volume UNION ALL SELECT id FROM block_snapshot UNION ALL SELECT id
+    FROM block_backup
+    UNION ALL SELECT id FROM compute_server WHERE deleted_us = 0 UNION ALL SELECT id
+    FROM network_port
+    UNION ALL SELECT id FROM network_floatingip UNION ALL SELECT id FROM image_image
+    WHERE status != 'deleted'"""
 
 
 class InvariantChecker:

@@ -20,7 +20,8 @@ VIEWS: Mapping[str, str] = {
     **rules.VIEWS,
     # Jobs scheduled for later do not count as in progress.
     "work": """
-        SELECT * FROM job WHERE kind NOT IN ('volume.tidy', 'volume.unstick', 'attachment.expire')""",
+        SELECT * FROM job WHERE kind NOT IN ('volume.tidy', 'volume.unstick',
+        'attachment.expire')""",
 }
 
 ALWAYS: Mapping[str, str] = {
@@ -120,7 +121,8 @@ EMPTY_TABLES = (
 EMPTY: Mapping[str, str] = {
     "server left": "SELECT id || ' ' || vm_state FROM server",
     "port left": """
-        SELECT id || ' ' || device_owner FROM network_port WHERE device_owner NOT LIKE 'network:%'""",
+        SELECT id || ' ' || device_owner FROM network_port
+        WHERE device_owner NOT LIKE 'network:%'""",
     "machine left": "SELECT server_id || ' on ' || host FROM seen.machine",
     "data left": """
         SELECT id FROM seen.data WHERE id NOT IN (SELECT volume_id FROM image_image)

@@ -228,7 +228,10 @@ class Instance(ResourceType):
         ) and await instance_updates.sync_volumes(task)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Start the in-place update. `check_create_complete` attaches and detaches interfaces and volumes."""
+        """Start the in-place update.
+
+        `check_create_complete` attaches and detaches interfaces and volumes.
+        """
         path, properties = f"{BASE}/servers/{task.id}", task.properties
         if task.row["status"] != FAILED:  # A failed update is resumed from its plan.
             task.data.pop("interfaces", None)

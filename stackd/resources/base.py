@@ -243,8 +243,8 @@ class ResourceType:
         False  # While not ready, the resource only waits, so an update interrupts no work.
     )
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
-    # Properties to apply again if the resource returns to service after `release_for_replacement` detached
-    # something from it. If empty, such a resource cannot return and is created again.
+    # Properties to apply again if the resource returns to service after `release_for_replacement`
+    # detached something from it. If empty, such a resource cannot return and is created again.
     reapplied: ClassVar[tuple[str, ...]] = ()
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:

@@ -81,7 +81,10 @@ class Container(ResourceType):
         return str(task.properties["name"] or _generated_name(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Record the metadata keys that the template dropped, for `check_create_complete` to remove."""
+        """Record the metadata keys that the template dropped.
+
+        `check_create_complete` removes these keys.
+        """
         del changed
         before = task.row["properties"].get("X-Container-Meta") or {}
         task.data["dropped"] = sorted(before.keys() - task.properties["X-Container-Meta"].keys())

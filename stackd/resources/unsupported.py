@@ -51,7 +51,9 @@ _OTHERS = {
         "PoolMember PortPair"
     ),
     "OS::Neutron::LBaaS": "HealthMonitor L7Policy L7Rule Listener LoadBalancer Pool PoolMember",
-    "OS::Sahara": "Cluster ClusterTemplate DataSource ImageRegistry Job JobBinary NodeGroupTemplate",
+    "OS::Sahara": (
+        "Cluster ClusterTemplate DataSource ImageRegistry Job JobBinary NodeGroupTemplate"
+    ),
     "OS::Senlin": "Cluster Node Policy Profile Receiver",
     "OS::Vitrage": "Template",
 }

@@ -67,7 +67,9 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
     for text in ("first", "second"):
         path.write_text(text)
         mc("cp", path, "ring/mc-locked/one")
-    versions = [json.loads(line) for line in mc("ls", "--json", "--versions", "ring/mc-locked").splitlines()]  # fmt: skip
+    versions = [
+        json.loads(line) for line in mc("ls", "--json", "--versions", "ring/mc-locked").splitlines()
+    ]
     assert len(versions) == 2
     old = ("--version-id", versions[1]["versionId"])
     assert mc("cat", *old, "ring/mc-locked/one") == "first"

@@ -19,7 +19,8 @@ cloud = openstack.connect()
 image = cloud.image.find_image("disk")
 network = cloud.network.find_network("own")
 flavor = cloud.compute.find_flavor("small")
-server = cloud.create_server("sdk", image=image, flavor=flavor, network=network.id, wait=True, auto_ip=False)
+server = cloud.create_server("sdk", image=image, flavor=flavor, network=network.id, wait=True, \
+auto_ip=False)
 volume = cloud.create_volume(1, name="more", wait=True)
 cloud.attach_volume(server, volume, wait=True)
 held = [one.volume_id for one in cloud.compute.volume_attachments(server)]

@@ -22,7 +22,8 @@ TEMPLATE = """heat_template_version: 2018-08-31
 parameters: {size: {type: number, default: 1}}
 resources:
   network: {type: OS::Neutron::Net}
-  disk: {type: OS::Cinder::Volume, properties: {size: {yaql: {expression: $.data, data: {get_param: size}}}}}
+  disk: {type: OS::Cinder::Volume, properties: {size: {yaql: {expression: $.data, \
+data: {get_param: size}}}}}
 outputs:
   disk: {value: {get_resource: disk}}
 """

@@ -86,8 +86,10 @@ increase(http_requests_total{code="200"}[10m])
 sum(rate(http_requests_total[5m]))
 sum by (job) (rate(http_requests_total[5m]))
 sum without (instance, code) (rate(http_requests_total[5m]))
-sum by (job) (rate(http_requests_total{code="500"}[5m])) / sum by (job) (rate(http_requests_total[5m]))
-rate(http_requests_total{code="500"}[5m]) / ignoring (code) group_left sum without (code) (rate(http_requests_total[5m]))
+sum by (job) (rate(http_requests_total{code="500"}[5m])) / \
+sum by (job) (rate(http_requests_total[5m]))
+rate(http_requests_total{code="500"}[5m]) / \
+ignoring (code) group_left sum without (code) (rate(http_requests_total[5m]))
 memory_bytes * on (job) group_left (team) job_info
 job_info * on (job) group_right (team) memory_bytes
 memory_bytes / on (job, instance) temperature

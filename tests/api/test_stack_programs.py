@@ -98,7 +98,9 @@ def test_openstacksdk_manages_stacks(cloud: RunningCloud) -> None:
         template = {
             "heat_template_version": "2018-08-31",
             "parameters": {"word": {"type": "string", "default": "first"}},
-            "resources": {"one": {"type": "OS::Heat::Value", "properties": {"value": {"get_param": "word"}}}},
+            "resources": {
+                "one": {"type": "OS::Heat::Value", "properties": {"value": {"get_param": "word"}}}
+            },
             "outputs": {"word": {"value": {"get_attr": ["one", "value"]}}},
         }  # fmt: skip
         assert "word" in heat.validate_template(template, ignore_errors="99001").parameters

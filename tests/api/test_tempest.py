@@ -1,8 +1,8 @@
 """The complete `tempest.api.identity` conformance suite.
 
 It uses a dedicated cloud, because its password tests need specific password rules. Known failures
-are listed here with their reasons, as in docs/reference/conformance-identity.md. The run also fails if a
-listed test passes.
+are listed here with their reasons, as in docs/reference/conformance-identity.md. The run also fails
+if a listed test passes.
 """
 
 from __future__ import annotations

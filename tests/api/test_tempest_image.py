@@ -3,7 +3,8 @@
 The suite runs twice. Its listing tests upload random bytes under every configured format, which
 format inspection rejects. Those tests therefore get only the formats that allow arbitrary content.
 
-docs/reference/conformance-image.md explains the skipped tests. Any failure or unlisted skip fails the run.
+docs/reference/conformance-image.md explains the skipped tests. Any failure or unlisted skip fails
+the run.
 """
 
 from __future__ import annotations

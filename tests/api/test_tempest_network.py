@@ -1,7 +1,7 @@
 """Tempest's `tempest.api.network`, with real processes and a simulated host.
 
-The host reports its desired state as applied. docs/reference/conformance-network.md explains the skipped
-tests. Any failure or unlisted skip fails the run.
+The host reports its desired state as applied. docs/reference/conformance-network.md explains the
+skipped tests. Any failure or unlisted skip fails the run.
 """
 
 from __future__ import annotations

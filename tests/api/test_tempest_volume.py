@@ -1,7 +1,7 @@
 """The `tempest.api.volume` tests that need no compute service.
 
-They run against real processes. docs/reference/conformance-block.md explains the skipped tests. Any failure
-or unlisted skip fails the run.
+They run against real processes. docs/reference/conformance-block.md explains the skipped tests. Any
+failure or unlisted skip fails the run.
 """
 
 from __future__ import annotations

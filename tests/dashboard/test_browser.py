@@ -151,7 +151,8 @@ def test_large_folder_is_deleted_in_batches(page: Any, cloud: RunningCloud) -> N
 def tab_to(page: Any, name: str) -> None:
     """Press Tab until the element with this name has the focus."""
     has_name = """(name) => { const one = document.activeElement;
-        return [one.ariaLabel, one.textContent, one.labels?.[0]?.firstChild.textContent].some((text) => text?.trim() === name); }"""
+        return [one.ariaLabel, one.textContent, one.labels?.[0]?.firstChild.textContent]\
+.some((text) => text?.trim() === name); }"""
     for _ in range(100):
         page.keyboard.press("Tab")
         if page.evaluate(has_name, name):

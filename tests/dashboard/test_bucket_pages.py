@@ -212,7 +212,7 @@ def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> N
     confirmation = admin.post(
         f"{bucket.place}/protection/lock", mode="GOVERNANCE", period="30", unit="Days"
     )
-    assert "for ever" in confirmation.main
+    assert "cannot be disabled later" in confirmation.main
     lock = {"mode": "GOVERNANCE", "period": "30", "unit": "Days", "sure": "yes"}
     assert "retained for 30 days" in admin.post(f"{bucket.place}/protection/lock", **lock).main
     assert "cannot be suspended" in admin.get(f"{bucket.place}/versions").main

@@ -82,68 +82,156 @@ FLOWS = {
     "object deleted": deleting(BUCKET, "bucket", "it's here"),
     "bucket deleted": Flow(BUCKET, "Delete this bucket", "delete", "bucket"),
     "key": Flow("keys", "Create access key", "create S3 key", "key"),
-    "key deleted": Flow("keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {key}",), "Delete"),
+    "key deleted": Flow(
+        "keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {key}",), "Delete",
+    ),
     "credential": Flow("keys", "Create", "create", "credential", NAMED),
     "credential deleted": Flow("keys", "Delete", "delete", "credential", first=("Select {name}",)),
     "project": Flow("projects", "Create project", "create", "project", NAMED),
-    "colleague": Flow("project/{project}", "Add member", "add member", "user role", "name={name} role=member"),
+    "colleague": Flow(
+        "project/{project}", "Add member", "add member", "user role", "name={name} role=member",
+    ),
     "group": Flow("users", "Create group", "create group", "group", NAMED),
     "group joined": Flow("group/{group}", "Add user", "add user", "members", NAMED),
     "group left": Flow("group/{group}", "Remove", "remove", "members", first=("Select {name}",)),
     "locked out": Flow("user/{user}", "Disable", "disable", "user"),
-    "role taken": Flow("project/{project}", "Remove role", "remove role", "role", first=("Select member of {name}",)),
-    "group let in": Flow("project/{project}", "Add member", "add group", "role", "name={name} role=member", first=("This is an existing group",)),
+    "role taken": Flow(
+        "project/{project}", "Remove role", "remove role", "role",
+        first=("Select member of {name}",),
+    ),
+    "group let in": Flow(
+        "project/{project}", "Add member", "add group", "role", "name={name} role=member",
+        first=("This is an existing group",),
+    ),
     "user deleted": deleting("users", "user"),
-    "limits": Flow("project/{project}/limits", "Update quotas", "change", "limits", "Servers.cores=40 Volumes.volumes=20 Networks.network=10"),
-    "limit of objects": Flow("project/{project}/limits", "Update quotas", "objects", "limits", "Objects.bytes=5"),
-    "image of a file": Flow("images/new", "Upload", "file", "image", "name={name} file={disk}", "FORMAT=raw FILE={disk}"),
-    "image shared": Flow("image/{image}", "Share", "share", "shares", "project=demo", "PROJECT=demo"),
-    "image kept": Flow("image/{image}", "Stop sharing", "unshare", "shares", "", "PROJECT=demo", ("Select {demo}",)),
+    "limits": Flow(
+        "project/{project}/limits", "Update quotas", "change", "limits",
+        "Servers.cores=40 Volumes.volumes=20 Networks.network=10",
+    ),
+    "limit of objects": Flow(
+        "project/{project}/limits", "Update quotas", "objects", "limits", "Objects.bytes=5",
+    ),
+    "image of a file": Flow(
+        "images/new", "Upload", "file", "image", "name={name} file={disk}",
+        "FORMAT=raw FILE={disk}",
+    ),
+    "image shared": Flow(
+        "image/{image}", "Share", "share", "shares", "project=demo", "PROJECT=demo",
+    ),
+    "image kept": Flow(
+        "image/{image}", "Stop sharing", "unshare", "shares", "", "PROJECT=demo",
+        ("Select {demo}",),
+    ),
     "image opened": Flow("image/{image}", "Update", "visibility", "image", "visibility=community"),
     "image deleted": Flow("image/{image}", "Delete", "delete", "image", first=("Delete…",)),
-    "image of an address": Flow("images/new", "Import", "address", "image", "name={name} url={url}", "FORMAT=raw URL={url}"),
+    "image of an address": Flow(
+        "images/new", "Import", "address", "image", "name={name} url={url}", "FORMAT=raw URL={url}",
+    ),
     "network": Flow("networks", "Create network", "create", "network subnet port", NAMED),
-    "router left": Flow(ROUTER, "Remove interface", "remove interface", "port", "", "SUBNET={name}", ("Select {gateway}",)),
-    "router joined": Flow(ROUTER, "Add interface", "add interface", "port", "subnet={subnet}", "SUBNET={name}"),
+    "router left": Flow(
+        ROUTER, "Remove interface", "remove interface", "port", "", "SUBNET={name}",
+        ("Select {gateway}",),
+    ),
+    "router joined": Flow(
+        ROUTER, "Add interface", "add interface", "port", "subnet={subnet}", "SUBNET={name}",
+    ),
     "security group": Flow("security-groups", "Create group", "create", "guard", NAMED),
-    "rule": Flow(GUARD, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24", "RANGE=192.0.2.0/24"),
-    "rule ended": Flow(GUARD, "Delete rules", "delete rule", "guard", "", "RULE={rule}", ("Select SSH from 192.0.2.0/24",)),
-    "server": Flow("servers/new", "Create", "create", "server", "name={name} image={guest} flavor={tiny} network={network} key=mine", "IMAGE=guest SIZE=tiny NETWORK={name} KEY=mine"),
-    "server guarded": Flow(GUARD, "Add server", "add server", "server", "server={server}", "SERVER={name}"),
-    "server unguarded": Flow(GUARD, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",)),
+    "rule": Flow(
+        GUARD, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24",
+        "RANGE=192.0.2.0/24",
+    ),
+    "rule ended": Flow(
+        GUARD, "Delete rules", "delete rule", "guard", "", "RULE={rule}",
+        ("Select SSH from 192.0.2.0/24",),
+    ),
+    "server": Flow(
+        "servers/new", "Create", "create", "server",
+        "name={name} image={guest} flavor={tiny} network={network} key=mine",
+        "IMAGE=guest SIZE=tiny NETWORK={name} KEY=mine",
+    ),
+    "server guarded": Flow(
+        GUARD, "Add server", "add server", "server", "server={server}", "SERVER={name}",
+    ),
+    "server unguarded": Flow(
+        GUARD, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",),
+    ),
     "address": Flow(SERVER, "Associate floating IP", "address", "address"),
-    "address detached": Flow("addresses", "Disassociate", "disassociate", "address", "", "ADDRESS={address}"),
-    "address given back": Flow("addresses", "Delete", "delete", "address", first=("Select {address}", "Release…")),
-    "address for nobody": Flow("addresses", "Allocate", "allocate", "address", "", "NETWORK=public"),
-    "address attached": Flow("addresses", "Associate {address}", "associate", "address", "server={server}", "SERVER={name} ADDRESS={address}"),
-    "alarm": Flow("alarms", "Create alarm", "create", "alarm", "name={name} server={server} url=https://example.org/hook", "SERVER={server} URL=https://example.org/hook"),
+    "address detached": Flow(
+        "addresses", "Disassociate", "disassociate", "address", "", "ADDRESS={address}",
+    ),
+    "address given back": Flow(
+        "addresses", "Delete", "delete", "address", first=("Select {address}", "Release…"),
+    ),
+    "address for nobody": Flow(
+        "addresses", "Allocate", "allocate", "address", "", "NETWORK=public",
+    ),
+    "address attached": Flow(
+        "addresses", "Associate {address}", "associate", "address", "server={server}",
+        "SERVER={name} ADDRESS={address}",
+    ),
+    "alarm": Flow(
+        "alarms", "Create alarm", "create", "alarm",
+        "name={name} server={server} url=https://example.org/hook",
+        "SERVER={server} URL=https://example.org/hook",
+    ),
     "alarm deleted": deleting("alarms", "alarm"),
     "volume": Flow("volumes", "Create volume", "create", "volume", NAMED),
-    "attached by its server": Flow(SERVER, "Attach", "attach", "volume", "volume={volume}", "VOLUME={name}"),
-    "detached by its server": Flow(SERVER, "Detach {name}", "detach", "volume", "", "VOLUME={name}"),
+    "attached by its server": Flow(
+        SERVER, "Attach", "attach", "volume", "volume={volume}", "VOLUME={name}",
+    ),
+    "detached by its server": Flow(
+        SERVER, "Detach {name}", "detach", "volume", "", "VOLUME={name}",
+    ),
     "attached": Flow(VOLUME, "Attach", "attach", "volume", "server={server}", "SERVER={name}"),
     "snapshot": Flow(VOLUME, "Create snapshot", "snapshot", "snapshot", NAMED),
-    "backup": Flow("backups", "Create backup", "create", "backup volume", "name={name} volume={volume}", "VOLUME={name}"),
+    "backup": Flow(
+        "backups", "Create backup", "create", "backup volume", "name={name} volume={volume}",
+        "VOLUME={name}",
+    ),
     "detached": Flow(VOLUME, "Detach", "detach", "volume"),
     "gone back": Flow(VOLUME, "Revert", "revert", "volume", first=("Revert to “{name}”…",)),
     "grown": Flow(VOLUME, "Extend", "extend", "volume", "size=11"),
-    "backup restored": Flow("backups", "Create volume", "restore", "volume backup", "", "BACKUP={name} NAME='{name} restored'"),
-    "backup of changes": Flow("backups", "Create backup", "incremental", "backup volume", "name={name}-more volume={volume}", "NAME={name}-more VOLUME={name}", ("Incremental backup",)),
+    "backup restored": Flow(
+        "backups", "Create volume", "restore", "volume backup", "",
+        "BACKUP={name} NAME='{name} restored'",
+    ),
+    "backup of changes": Flow(
+        "backups", "Create backup", "incremental", "backup volume",
+        "name={name}-more volume={volume}", "NAME={name}-more VOLUME={name}",
+        ("Incremental backup",),
+    ),
     "backup deleted": deleting("backups", "backup", "{name}-more"),
-    "snapshot restored": Flow(VOLUME, "Create volume from snapshot {name}", "restore", "volume", "", "SNAPSHOT={name}"),
+    "snapshot restored": Flow(
+        VOLUME, "Create volume from snapshot {name}", "restore", "volume", "", "SNAPSHOT={name}",
+    ),
     "volume deleted": deleting("volumes", "volume", "{name} restored"),
     "stopped": Flow(SERVER, "Stop", "stop", "server"),
-    "image of a server": Flow(SERVER, "Create snapshot", "image", "image", "name={name}-kept", "NAME={name}-kept"),
+    "image of a server": Flow(
+        SERVER, "Create snapshot", "image", "image", "name={name}-kept", "NAME={name}-kept",
+    ),
     "started": Flow(SERVER, "Start", "start", "server"),
     "server deleted": deleting("servers", "server"),
     "security group deleted": deleting("security-groups", "guard"),
     "network deleted": deleting("networks", "network subnet"),
-    "stack": Flow("stacks/new", "Create", "create", "stack parameters", "name={name} template='{template}' parameters=size:1", "TEMPLATE={hot} KEY=size VALUE=1"),
-    "stack changed": Flow("stack/{stack}", "Update stack", "parameter", "stack parameters", "parameters=size:2", "KEY=size VALUE=2"),
-    "stack of another template": Flow("stack/{stack}", "Update stack", "change", "stack parameters", "template='{template}description: new'", "TEMPLATE={hot}.new"),
+    "stack": Flow(
+        "stacks/new", "Create", "create", "stack parameters",
+        "name={name} template='{template}' parameters=size:1", "TEMPLATE={hot} KEY=size VALUE=1",
+    ),
+    "stack changed": Flow(
+        "stack/{stack}", "Update stack", "parameter", "stack parameters", "parameters=size:2",
+        "KEY=size VALUE=2",
+    ),
+    "stack of another template": Flow(
+        "stack/{stack}", "Update stack", "change", "stack parameters",
+        "template='{template}description: new'", "TEMPLATE={hot}.new",
+    ),
     "stack deleted": deleting("stacks", "stack"),
-    "disk staged": Flow("ring/change", "Stage change", "add", "ring", "directory={mount}", "DIRECTORY={mount}"),
-    "disk weighed": Flow("ring/change", "Set", "set weight", "ring", "weight=50", "DISK={device} WEIGHT=50"),
+    "disk staged": Flow(
+        "ring/change", "Stage change", "add", "ring", "directory={mount}", "DIRECTORY={mount}",
+    ),
+    "disk weighed": Flow(
+        "ring/change", "Set", "set weight", "ring", "weight=50", "DISK={device} WEIGHT=50",
+    ),
     "disk taken out": Flow("ring/change", "Remove", "remove", "ring", "", "DISK={device}"),
 }
 # fmt: on
@@ -203,7 +291,10 @@ def bucket_of(twin: Twin) -> Any:
     if twin.name not in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]:
         return None
     listed = s3.list_objects_v2(Bucket=twin.name).get("Contents", [])
-    return [[entry["Key"], s3.get_object(Bucket=twin.name, Key=entry["Key"])["Body"].read()] for entry in listed]  # fmt: skip
+    return [
+        [entry["Key"], s3.get_object(Bucket=twin.name, Key=entry["Key"])["Body"].read()]
+        for entry in listed
+    ]
 
 
 def link_of(twin: Twin) -> Any:
@@ -302,7 +393,9 @@ def by_form(page: Any, flow: Flow, twin: Twin) -> None:
             return
         field = button.evaluate_handle("(one, name) => one.form.elements[name]", name).as_element()
         kind = field.evaluate("one => one.type")
-        {"file": field.set_input_files, "select-one": field.select_option}.get(kind, field.fill)(value)  # fmt: skip
+        {"file": field.set_input_files, "select-one": field.select_option}.get(kind, field.fill)(
+            value
+        )
     if flow.tab == "download":
         with page.expect_download() as download:
             button.click()
@@ -354,7 +447,11 @@ def turn(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
     """Run a flow for one twin, wait for its state to change, and return the state."""
 
     def nameless() -> set[str]:
-        return {resource["id"] or resource["access"] for kind in ("key", "address") for resource in twin.things.all(kind)}  # fmt: skip
+        return {
+            resource["id"] or resource["access"]
+            for kind in ("key", "address")
+            for resource in twin.things.all(kind)
+        }
 
     def is_done() -> bool:
         twin.known |= nameless() - others

@@ -27,7 +27,8 @@ LONG = (
 LINK = "javascript:alert(1)//https://evil.test/"
 QUERIES = ("begins", "below", "in", "name", "object", "part", "prefix", "project", "server", "id")
 LEFT_OUT = ("/download", "/screen")  # These paths lead away from the console.
-HARM = """() => [...document.querySelectorAll('#owned, [onerror], [href^="javascript:"], [src*="evil.test"]')].map((one) => one.outerHTML)
+HARM = """() => [...document.querySelectorAll('#owned, [onerror], [href^="javascript:"], \
+[src*="evil.test"]')].map((one) => one.outerHTML)
     .concat(document.documentElement.textContent.match(/>1337|\\$1337/g) ?? [])"""
 
 
@@ -62,7 +63,15 @@ def fill_machines(resources: CloudResources) -> str:
     """Create compute, network and volume resources with markup, and return the server ID."""
     text_fields: dict[str, Any] = {"name": LONG, "description": LONG}
     make, notes = resources.make, {SHORT: LONG}
-    image = make("image", "", name=LONG, disk_format="raw", container_format="bare", os_distro=LONG, tags=[SHORT])  # fmt: skip
+    image = make(
+        "image",
+        "",
+        name=LONG,
+        disk_format="raw",
+        container_format="bare",
+        os_distro=LONG,
+        tags=[SHORT],
+    )
     resources.api_request("PUT", f"/image/v2/images/{image}/file", bytes(512))
     network = make("network", "network", **text_fields)
     subnet = make(
@@ -79,7 +88,13 @@ def fill_machines(resources: CloudResources) -> str:
     script = f"#!/bin/sh\ncat > /dev/console <<'END'\n{LONG}\nEND\n"
     server_fields = {"imageRef": resources.id_of("image", "guest"), "networks": [{"uuid": network}]}
     server_fields |= {"flavorRef": resources.id_of("flavor", "tiny"), "metadata": {"note": LONG}}
-    server = make("server", "server", name=LONG, user_data=base64.b64encode(script.encode()).decode(), **server_fields)  # fmt: skip
+    server = make(
+        "server",
+        "server",
+        name=LONG,
+        user_data=base64.b64encode(script.encode()).decode(),
+        **server_fields,
+    )
     kind = {"volume_type": {"name": SHORT, "extra_specs": {"ringstack:retention_s": "3600"}}}
     resources.api_request("POST", "/volume/v3/{own}/types", kind)
     volume = make("volume", "volume", size=1, metadata=notes, volume_type=SHORT, **text_fields)
@@ -87,7 +102,13 @@ def fill_machines(resources: CloudResources) -> str:
     make("backup", "backup", volume_id=volume, **text_fields)
     resources.post(f"/console/volume/{volume}/attach", server=server)
     watched = {"meter": "cpu_util", "side": "gt", "threshold": "1", "minutes": "1"}
-    resources.post("/console/alarms", name=LONG, server=server, url=f"https://evil.test/{SHORT}".replace(" ", ""), **watched)  # fmt: skip
+    resources.post(
+        "/console/alarms",
+        name=LONG,
+        server=server,
+        url=f"https://evil.test/{SHORT}".replace(" ", ""),
+        **watched,
+    )
     template = {"heat_template_version": "2018-08-31", "description": LONG}
     parts = {"resources": {SHORT: {"type": "OS::Heat::None"}}, "outputs": {LONG: {"value": LINK}}}
     make("stack", "", stack_name="hostile", template=template | parts, tags=SHORT)
@@ -105,7 +126,13 @@ def fill_people(resources: CloudResources) -> None:
     for holder in (f"users/{user}", f"groups/{group}", "users/{me}"):
         resources.api_request("PUT", f"/identity/v3/projects/{project}/{holder}/roles/{role}")
     resources.make("credential", "application_credential", **text_fields)
-    post("/console/providers", name="hostile", issuer=f"https://evil.test/{SHORT}", claim="sub", groups=SHORT)  # fmt: skip
+    post(
+        "/console/providers",
+        name="hostile",
+        issuer=f"https://evil.test/{SHORT}",
+        claim="sub",
+        groups=SHORT,
+    )
 
 
 def look(page: Any, response: Any) -> None:
@@ -133,7 +160,16 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     fill_objects(resources)
     fill_people(resources)
     server = fill_machines(resources)
-    wait(lambda: LONG in "".join(resources.visitor.get(f"/console/server/{server}").values("//pre[@class='log']/text()")))  # fmt: skip
+    wait(
+        lambda: (
+            LONG
+            in "".join(
+                resources.visitor.get(f"/console/server/{server}").values(
+                    "//pre[@class='log']/text()"
+                )
+            )
+        )
+    )
     hostile_query = urlencode(dict.fromkeys(QUERIES, LONG))
     left = [
         f"{top}{path}?{hostile_query}"
@@ -154,9 +190,17 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
             links = page.locator("a[href]").evaluate_all("all => all.map((one) => one.href)")
             new_links = {link.partition("#")[0] for link in links if link.startswith(top)} - visited
             visited |= new_links
-            left += (link for link in new_links if not re.search("|".join((*LEFT_OUT, "month=", "span=", "request\\?")), link))  # fmt: skip
+            left += (
+                link
+                for link in new_links
+                if not re.search("|".join((*LEFT_OUT, "month=", "span=", "request\\?")), link)
+            )
             questions += open_confirmations(page)
-    missed = {path for (method, path), handler in PAGES.items() if method == "GET" and handler not in reached}  # fmt: skip
+    missed = {
+        path
+        for (method, path), handler in PAGES.items()
+        if method == "GET" and handler not in reached
+    }
     assert {path for path in missed if not path.endswith(LEFT_OUT)} == set()
     kinds = ("bucket", "server", "volume", "image", "network", "router", "security-group", "stack")
     assert marked >= {*kinds, "alarm", "backups", "user", "group", "project", "provider", "keys"}

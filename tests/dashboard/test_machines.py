@@ -37,7 +37,7 @@ def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
     page = until(lambda: admin.get("/console/volumes"), "available")
     [volume] = page.values("//input[@name='volume']/@value")
     admin.post(f"/console/volume/{volume}/snapshot", name="before")
-    page = until(lambda: admin.get("/console/volumes"), "UTC Restore")
+    page = until(lambda: admin.get("/console/volumes"), "UTC Create volume")
     [snapshot] = page.values("//input[@name='snapshot']/@value")
     admin.post("/console/volumes", snapshot=snapshot)
     until(lambda: admin.get("/console/volumes"), "before available 1 GB")

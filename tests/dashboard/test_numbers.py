@@ -15,7 +15,7 @@ def test_extremely_long_number_is_rejected() -> None:
     """Python's `int` raises for such input, which would cause an internal error page."""
     form = {"below": "", "days": LONG, "old_days": LONG, "newest": "", "uploads": LONG}
     assert lifecycle.example_of(form) == {"Status": "Enabled", "Filter": {"Prefix": ""}}
-    with pytest.raises(Refused, match="number"):
+    with pytest.raises(Refused, match="positive integer"):
         lifecycle.new_rule(form)
     form = {"kind": "", "protocol": "tcp", "port": LONG, "source": "all", "range": ""}
     with pytest.raises(Refused, match="number"):

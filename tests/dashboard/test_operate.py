@@ -90,7 +90,7 @@ def test_why_and_nodes(admin: Visitor) -> None:
     """The pages show an object's actual or expected placement, and the cloud's nodes."""
     admin.post("/console/buckets", name="where")
     page = admin.get("/console/why?object=where/some%20'name'")
-    assert "There is no where/some 'name'" in page.main
+    assert "where/some 'name' does not exist" in page.main
     assert page.values("//pre[@class='c1']/text()") == [
         "ringstack why object where 'some '\"'\"'name'\"'\"''"
     ]
@@ -135,7 +135,7 @@ def test_full_limits_are_reported() -> None:
     limits = [Limit("Servers", 10, 10), Limit("Memory", 900, 1024, "MiB"), Limit("Volumes", 0, 0)]
     warnings = full([*limits, Limit("Disk space", 1, 100, "GB")])
     assert [(warning.sign, warning.title) for warning in warnings] == [
-        ("bad", "Servers: none left"),
+        ("bad", "Servers: quota reached"),
         ("warn", "Memory: quota nearly reached"),
     ]
     assert summary(None, len(warnings), "demo") == "2 items need attention"

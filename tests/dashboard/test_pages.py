@@ -357,7 +357,11 @@ def test_commands_use_the_domain_of_their_page(admin: Visitor, cloud: RunningClo
     cloud.run("openstack", "domain", "create", "abroad")
     for domain in ("abroad", "default"):
         cloud.run("openstack", "group", "create", "--domain", domain, "staff")
-    [command] = [snippet for snippet in admin.get("/console/people").values("//pre/text()") if "--group" in snippet]  # fmt: skip
+    [command] = [
+        snippet
+        for snippet in admin.get("/console/people").values("//pre/text()")
+        if "--group" in snippet
+    ]
     cloud.run("bash", "-c", command.replace("NAME", "staff"))
     assert "staff member" in admin.get("/console/people").main
 

@@ -107,7 +107,7 @@ def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
     volume = create_volume(site, admin, name="busy")
     volume_path, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
     site.call_api(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
-    assert not admin.until(volume_path, "Restore").values(again)
+    assert not admin.until(volume_path, "Create volume").values(again)
 
     async def put(table: Any, status: str, chosen: Any) -> None:
         async with site.database.write() as db:

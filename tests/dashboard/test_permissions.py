@@ -50,7 +50,10 @@ def policy_of(*policy_statements: dict[str, Any]) -> str:
         ({"Effect": "Deny"}, "Everyone may not read all objects"),
         ({"Principal": {"AWS": PROJECT}}, "project demo may read all objects"),
         (
-            {"Principal": {"AWS": f"arn:aws:iam::{PROJECT}:user/sam"}, "Action": ["s3:DeleteObject", "s3:putobject"]},
+            {
+                "Principal": {"AWS": f"arn:aws:iam::{PROJECT}:user/sam"},
+                "Action": ["s3:DeleteObject", "s3:putobject"],
+            },
             "sam of project demo may write, delete all objects",
         ),
         (

@@ -75,11 +75,11 @@ def test_nested_stacks_are_linked_and_read_only(
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
     stack_path = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
     outer = person.until(stack_path, "app create complete")
-    assert "Change password" in outer.main
+    assert "Update stack" in outer.main
     [link] = outer.values("//td/a/@href")
     inner = person.get(link)
     assert "OS::Heat::None" in inner.main
     assert stack_path in inner.values("//p[@class='crumbs']/a/@href")
-    assert "Change password" not in inner.main
+    assert "Update stack" not in inner.main
     person.post("/console/stacks/delete", stack=stack_path.rpartition("/")[2], sure="yes")
     assert "Update stack" not in person.until(stack_path, "This stack is deleted").main

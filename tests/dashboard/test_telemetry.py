@@ -162,9 +162,9 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         site.run(objects.traffic.tell(send))
         site.env.advance(1)
         page = person.get(metrics_path).main
-        assert "most 200 B/s" in page
-        assert re.search("most 40. B/s", page)  # Includes a listing.
-        assert re.search(r"Requests per minute\s*up to [125]\b", page)
+        assert "max 200 B/s" in page
+        assert re.search("max 40. B/s", page)  # Includes a listing.
+        assert re.search(r"Requests per minute\s*scale: [125]\b", page)
         assert person.get("/console/bucket/none/measurements").status == 404
 
 

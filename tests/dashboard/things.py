@@ -39,7 +39,8 @@ LISTS = {
     "credential": "/identity/v3/users/{me}/application_credentials",
 }
 PASSING = re.compile(
-    r'"(status|stack_status)": "((?!pending)\w+ing|backing-up|restoring-backup|queued|reserved|BUILD|REBOOT|\w+IN_PROGRESS)"|task_state": "'
+    r'"(status|stack_status)": "((?!pending)\w+ing|backing-up|restoring-backup'
+    r'|queued|reserved|BUILD|REBOOT|\w+IN_PROGRESS)"|task_state": "'
 )
 
 

@@ -55,7 +55,10 @@ class Visitor:
         """Set a cookie as a page on another port of the same host could."""
         host = urlsplit(self.site).hostname or ""
         self._cookies.set_cookie(
-            Cookie(0, name, value, None, False, host, False, False, path, True, False, None, False, None, None, {})
+            Cookie(
+                0, name, value, None, False, host, False, False, path, True, False, None, False,
+                None, None, {},
+            )
         )  # fmt: skip
 
     def get(self, path: str, **headers: str) -> LoadedPage:

@@ -41,13 +41,17 @@ CONDITION_KEYS = st.sampled_from([*sorted(KEYS), "s3:ExistingObjectTag/a"])
 STATEMENTS = st.fixed_dictionaries(
     {
         "Effect": st.sampled_from(["Allow", "Deny"]),
-        "Principal": st.sampled_from(["*", {"AWS": "own"}, {"AWS": "other"}, {"AWS": "arn:aws:iam::other:user/gus"}]),
+        "Principal": st.sampled_from(
+            ["*", {"AWS": "own"}, {"AWS": "other"}, {"AWS": "arn:aws:iam::other:user/gus"}]
+        ),
         "Action": st.sampled_from(["s3:*", "s3:Get*", "s3:PutObject", "s3:*Object*"]),
         "Resource": st.just(["arn:aws:s3:::b", "arn:aws:s3:::b/*"]),
     },
     optional={
         "Condition": st.dictionaries(
-            OPERATOR_NAMES, st.dictionaries(CONDITION_KEYS, st.lists(VALUES, min_size=1, max_size=2), max_size=2), max_size=2
+            OPERATOR_NAMES,
+            st.dictionaries(CONDITION_KEYS, st.lists(VALUES, min_size=1, max_size=2), max_size=2),
+            max_size=2
         )
     },
 )  # fmt: skip
@@ -81,7 +85,9 @@ OBJECTS = st.one_of(
     ),
 )
 QUESTIONS = st.builds(
-    lambda principal, action, context: AccessRequest(principal, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context),
+    lambda principal, action, context: AccessRequest(
+        principal, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context,
+    ),
     st.sampled_from(PEOPLE),
     st.sampled_from(sorted(ACTIONS)),
     st.dictionaries(st.sampled_from(sorted(KEYS)), st.lists(VALUES, max_size=2), max_size=3),

@@ -31,7 +31,8 @@ VALUES = st.recursive(
     max_leaves=6,
 )
 FILTERS = """
-name limit marker user.id scope.project.id effective include_names include_subtree enabled parents_as_list subtree_as_ids
+name limit marker user.id scope.project.id effective include_names include_subtree enabled \
+parents_as_list subtree_as_ids
 domain_id tags name__icontains password_expires_at type sort_key scope.system role.id
 """
 NAMES = st.sampled_from(FILTERS.split())

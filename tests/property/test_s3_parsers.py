@@ -50,9 +50,9 @@ def refuses_or_returns(function, *arguments):
 def authorizations():
     pieces = st.sampled_from(
         [
-            b"AWS4-HMAC-SHA256 ", b"AWS4-HMAC-SHA256", b"Credential=", b"SignedHeaders=", b"Signature=", b",",
-            b", ", b"AKID/20231114/us-east-1/s3/aws4_request", b"AKID", b"/", b"host", b";", b"x-amz-date",
-            b"0" * 64, b"=", b" ", b"\xff", b"AWS ", b":",
+            b"AWS4-HMAC-SHA256 ", b"AWS4-HMAC-SHA256", b"Credential=", b"SignedHeaders=",
+            b"Signature=", b",", b", ", b"AKID/20231114/us-east-1/s3/aws4_request", b"AKID", b"/",
+            b"host", b";", b"x-amz-date", b"0" * 64, b"=", b" ", b"\xff", b"AWS ", b":",
         ]
     )  # fmt: skip
     return st.one_of(HEADER_BYTES, st.lists(pieces, max_size=14).map(b"".join))
@@ -84,8 +84,9 @@ QUERY_VALUES = st.one_of(
     LINE,
     st.sampled_from(
         [
-            "AWS4-HMAC-SHA256", "AKID/20231114/us-east-1/s3/aws4_request", "20231114T221320Z", "60", "host",
-            "0" * 64, "-0", "604800", "9" * 11, "\u0660", "99991231T235959Z", "20230230T000000Z",
+            "AWS4-HMAC-SHA256", "AKID/20231114/us-east-1/s3/aws4_request", "20231114T221320Z", "60",
+            "host", "0" * 64, "-0", "604800", "9" * 11, "\u0660", "99991231T235959Z",
+            "20230230T000000Z",
         ]
     ),
 )  # fmt: skip
@@ -162,8 +163,8 @@ CHUNKY = st.lists(
         st.sampled_from(
             [
                 b"\r\n", b"0\r\n", b"0;chunk-signature=" + b"0" * 64 + b"\r\n", b"5\r\nhello\r\n",
-                b"5;chunk-signature=x\r\n", b"x-amz-checksum-crc32:NhCmhg==\r\n", b"x-amz-trailer-signature:0\r\n",
-                b"ffffffffffffffff\r\n", b":", b";", b"\n", b"\0",
+                b"5;chunk-signature=x\r\n", b"x-amz-checksum-crc32:NhCmhg==\r\n",
+                b"x-amz-trailer-signature:0\r\n", b"ffffffffffffffff\r\n", b":", b";", b"\n", b"\0",
             ]
         ),
     ),
@@ -229,9 +230,11 @@ XML_TEXT = st.lists(
         st.text(max_size=10),
         st.sampled_from(
             [
-                "<Delete>", "</Delete>", "<Object>", "</Object>", "<Key>", "</Key>", "<Quiet/>", "<AccessControlPolicy>", "</AccessControlPolicy>", "<Owner/>", "<AccessControlList/>", "&amp;", "&#1;",
-                "&x;", "<!DOCTYPE x>", "<![CDATA[", "]]>", "<!--", "-->", "<?xml version='1.0'?>", "<?pi?>",
-                '<a xmlns="b">', "</a>", "<a:b/>", "\0", "\ufffe",
+                "<Delete>", "</Delete>", "<Object>", "</Object>", "<Key>", "</Key>", "<Quiet/>",
+                "<AccessControlPolicy>", "</AccessControlPolicy>", "<Owner/>",
+                "<AccessControlList/>", "&amp;", "&#1;", "&x;", "<!DOCTYPE x>", "<![CDATA[", "]]>",
+                "<!--", "-->", "<?xml version='1.0'?>", "<?pi?>", '<a xmlns="b">', "</a>", "<a:b/>",
+                "\0", "\ufffe",
             ]
         ),
     ),
@@ -369,8 +372,8 @@ def test_conditions_never_crash(fields, etag):
     headers=st.dictionaries(
         st.sampled_from(
             [
-                b"x-amz-checksum-crc32", b"x-amz-checksum-sha256", b"x-amz-checksum-nope", b"x-amz-trailer",
-                b"x-amz-sdk-checksum-algorithm", b"x-amz-checksum-mode",
+                b"x-amz-checksum-crc32", b"x-amz-checksum-sha256", b"x-amz-checksum-nope",
+                b"x-amz-trailer", b"x-amz-sdk-checksum-algorithm", b"x-amz-checksum-mode",
             ]
         ),
         st.one_of(HEADER_BYTES, st.sampled_from([b"NhCmhg==", b"CRC32", b"x-amz-checksum-crc32"])),
@@ -390,8 +393,10 @@ FORM_PIECES = st.lists(
         st.sampled_from(
             [
                 b"--B\r\n", b"\r\n--B\r\n", b"\r\n--B--", b"\r\n\r\n", b"\r\n", b"--", b"B",
-                b'Content-Disposition: form-data; name="key"\r\n', b'Content-Disposition: form-data; name="file"\r\n',
-                b"Content-Disposition: form-data; name*=utf-8''a%ff\r\n", b"content-disposition:;;=\r\n", b"value",
+                b'Content-Disposition: form-data; name="key"\r\n',
+                b'Content-Disposition: form-data; name="file"\r\n',
+                b"Content-Disposition: form-data; name*=utf-8''a%ff\r\n",
+                b"content-disposition:;;=\r\n", b"value",
             ]
         ),
     ),

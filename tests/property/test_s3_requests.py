@@ -37,10 +37,11 @@ TEXT = st.text(
 )
 NAMES = st.one_of(st.sampled_from(["bucket", "key", "a/b", "..", "", "none"]), TEXT)
 SELECTORS = [
-    "acl", "tagging", "uploads", "uploadId", "partNumber", "delete", "versions", "list-type", "attributes",
-    "location", "policy", "cors", "lifecycle", "versioning", "prefix", "delimiter", "marker", "max-keys",
-    "continuation-token", "start-after", "encoding-type", "key-marker", "upload-id-marker", "max-uploads",
-    "max-parts", "part-number-marker", "versionId", "response-content-type", "torrent", "retention", "x",
+    "acl", "tagging", "uploads", "uploadId", "partNumber", "delete", "versions", "list-type",
+    "attributes", "location", "policy", "cors", "lifecycle", "versioning", "prefix", "delimiter",
+    "marker", "max-keys", "continuation-token", "start-after", "encoding-type", "key-marker",
+    "upload-id-marker", "max-uploads", "max-parts", "part-number-marker", "versionId",
+    "response-content-type", "torrent", "retention", "x",
 ]  # fmt: skip
 QUERY = st.lists(
     st.tuples(
@@ -54,18 +55,23 @@ HEADER_NAMES = [
     "content-md5", "content-type", "content-encoding", "expires", "x-amz-acl", "x-amz-meta-a",
     "x-amz-tagging", "x-amz-storage-class", "x-amz-copy-source", "x-amz-copy-source-range",
     "x-amz-copy-source-if-match", "x-amz-metadata-directive", "x-amz-tagging-directive",
-    "x-amz-checksum-crc32", "x-amz-checksum-sha256", "x-amz-checksum-mode", "x-amz-checksum-algorithm",
-    "x-amz-checksum-type", "x-amz-sdk-checksum-algorithm", "x-amz-trailer", "x-amz-mp-object-size",
+    "x-amz-checksum-crc32", "x-amz-checksum-sha256", "x-amz-checksum-mode",
+    "x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-sdk-checksum-algorithm",
+    "x-amz-trailer", "x-amz-mp-object-size",
     "x-amz-object-attributes", "x-amz-max-parts", "x-amz-part-number-marker", "x-amz-if-match-size",
-    "x-amz-if-match-last-modified-time", "x-amz-expected-bucket-owner", "x-amz-decoded-content-length",
-    "x-amz-server-side-encryption", "x-amz-request-payer", "x-amz-object-ownership",
+    "x-amz-if-match-last-modified-time", "x-amz-expected-bucket-owner",
+    "x-amz-decoded-content-length", "x-amz-server-side-encryption", "x-amz-request-payer",
+    "x-amz-object-ownership",
 ]  # fmt: skip
 HEADERS = st.dictionaries(
     st.sampled_from(HEADER_NAMES),
     st.one_of(
         st.sampled_from(
-            ["*", "bytes=0-1", "bucket/key", "/bucket/key", "REPLACE", "COPY", "STANDARD", "private", "CRC32", "1",
-             "ETag,Checksum,ObjectParts", "ENABLED", "FULL_OBJECT", "NhCmhg==", "a=b&c=d", "Thu, 01 Jan 2032 00:00:00 GMT"]
+            [
+                "*", "bytes=0-1", "bucket/key", "/bucket/key", "REPLACE", "COPY", "STANDARD",
+                "private", "CRC32", "1", "ETag,Checksum,ObjectParts", "ENABLED", "FULL_OBJECT",
+                "NhCmhg==", "a=b&c=d", "Thu, 01 Jan 2032 00:00:00 GMT",
+            ]
         ),
         TEXT,
     ),

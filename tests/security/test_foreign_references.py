@@ -66,15 +66,30 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
     mixed = [{"subnet_id": subnet["id"]}]
     tries: list[tuple[str, str, dict[str, Any]]] = [
         ("subnets", "subnet", {"network_id": net["id"], "ip_version": 4, "cidr": "10.3.0.0/24"}),
-        ("subnets", "subnet", {"network_id": own_net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}),
+        (
+            "subnets", "subnet",
+            {"network_id": own_net["id"], "ip_version": 4, "subnetpool_id": pool["id"]},
+        ),
         ("ports", "port", {"network_id": net["id"]}),
         ("ports", "port", {"network_id": own_net["id"], "fixed_ips": mixed}),
         ("ports", "port", {"network_id": own_net["id"], "security_groups": [group["id"]]}),
-        ("floatingips", "floatingip", {"floating_network_id": outside["id"], "port_id": port["id"]}),
+        (
+            "floatingips", "floatingip",
+            {"floating_network_id": outside["id"], "port_id": port["id"]},
+        ),
         ("routers", "router", {"external_gateway_info": {"network_id": net["id"]}}),
         ("security-group-rules", "security_group_rule", {**rule, "security_group_id": group["id"]}),
-        ("security-group-rules", "security_group_rule", {**rule, "remote_address_group_id": addresses["id"]}),
-        ("rbac-policies", "rbac_policy", {"object_type": "network", "object_id": net["id"], "target_tenant": "e" * 32, "action": "access_as_shared"}),
+        (
+            "security-group-rules", "security_group_rule",
+            {**rule, "remote_address_group_id": addresses["id"]},
+        ),
+        (
+            "rbac-policies", "rbac_policy",
+            {
+                "object_type": "network", "object_id": net["id"], "target_tenant": "e" * 32,
+                "action": "access_as_shared",
+            },
+        ),
     ]  # fmt: skip
     for path, kind, attributes in tries:
         reply = site.call("POST", f"/{path}", {kind: attributes}, who="other")

@@ -16,7 +16,8 @@ VENV = ROOT / ".venv" / "tempest"
 TEMPEST = "tempest==47.0.0"
 SERVICES = ("swift", "glance", "cinder", "nova", "neutron")
 RESULT = re.compile(
-    r"^\{\d+\} (?P<name>(?:setUpClass \(|tearDownClass \()?[\w.]+).*\.\.\. (?P<result>ok|FAILED|SKIPPED)",
+    r"^\{\d+\} (?P<name>(?:setUpClass \(|tearDownClass \()?[\w.]+)"
+    r".*\.\.\. (?P<result>ok|FAILED|SKIPPED)",
     re.MULTILINE,
 )
 Section = Mapping[str, object]

@@ -170,7 +170,8 @@ def test_fio_data_verifies_while_daemons_are_killed(cloud: RunningCloud, tmp_pat
         run(
             "fio", "--name=v", f"--filename={device.path}", "--direct=1", "--ioengine=libaio",
             "--rw=randwrite", "--bs=4k", "--iodepth=16", "--size=48m", "--rate=4m", "--fsync=64",
-            "--verify=crc32c", "--do_verify=1", f"--output={tmp_path}/fio.log", f"--aux-path={tmp_path}",
+            "--verify=crc32c", "--do_verify=1", f"--output={tmp_path}/fio.log",
+            f"--aux-path={tmp_path}",
         )  # fmt: skip
     finally:
         over.set()
@@ -346,7 +347,10 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
     start()
     sql("pgbench", "-h", device.where, "-i", "-q", "-s", "2", "postgres")
     bench = subprocess.Popen(
-        ["runuser", "-u", "postgres", "--", programs / "pgbench", "-h", device.where, "-c", "4", "-T", "8", "postgres"],
+        [
+            "runuser", "-u", "postgres", "--", programs / "pgbench", "-h", device.where, "-c", "4",
+            "-T", "8", "postgres",
+        ],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )  # fmt: skip
@@ -363,7 +367,10 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
         lock.unlink(missing_ok=True)
     start()
     sums = [
-        sql("psql", "-h", device.where, "-At", "-c", f"select coalesce(sum({column}),0) from {table}", "postgres")
+        sql(
+            "psql", "-h", device.where, "-At", "-c",
+            f"select coalesce(sum({column}),0) from {table}", "postgres",
+        )
         for table, column in (
             ("pgbench_accounts", "abalance"),
             ("pgbench_branches", "bbalance"),

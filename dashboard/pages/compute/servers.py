@@ -23,7 +23,8 @@ LINES = 25  # Console log lines to show.
 LOG_CHARS = 20_000  # Limit on those lines, because a server may write without newlines.
 # ECMA-48 escape sequences, title sequences and control characters other than tab and newline.
 CONTROLS = re.compile(
-    r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
+    r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?"
+    r"|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
 )
 DETACH_S = 30  # How long a page waits for a volume to detach.
 IMAGES_MAX = 100  # Images per category in the creation form.

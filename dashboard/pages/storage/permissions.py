@@ -23,7 +23,7 @@ _WORDS = {  # In display order.
     "s3:DeleteObject": "delete",
 }
 _KNOWN = {action.lower(): action for action in _WORDS}
-_GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Authenticated users"}
+_GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Everyone with an account"}
 _GRANTS = {  # Permissions of the bucket ACL.
     "FULL_CONTROL": "list, write, write the ACL",
     "READ": "list",
@@ -265,7 +265,7 @@ def _swift_name(item: str, projects: Mapping[str, str]) -> str:
     if item == ".r:*":
         return EVERYBODY
     if item.startswith(".r:"):
-        return f"Requests with the referrer {item[3:].removeprefix('-')}"
+        return f"Everyone with the referrer {item[3:].removeprefix('-')}"
     if item == "*:*":
         return _GROUPS["AuthenticatedUsers"]
     project, colon, user = item.partition(":")

@@ -116,7 +116,8 @@ def bad(f, *a):
     except nbd.Error as e: return e.errno
     raise SystemExit('no error from %r %r' % (f, a))
 h.set_strict_mode(0); s = h.get_size(); assert s == {SIZE}
-print(bad(h.pread, 4096, s - 512), bad(h.pwrite, b'x' * 1024, s), bad(h.pread, 512, 1 << 62), bad(h.zero, 0, 0), bad(h.trim, 512, s))
+print(bad(h.pread, 4096, s - 512), bad(h.pwrite, b'x' * 1024, s), bad(h.pread, 512, 1 << 62), \
+bad(h.zero, 0, 0), bad(h.trim, 512, s))
 h.pwrite(b'a' * 512, s - 512); assert h.pread(512, s - 512) == b'a' * 512
 h.zero(4096, 0, nbd.CMD_FLAG_FAST_ZERO); assert h.pread(4096, 0) == bytes(4096)
 h.trim(4096, 0, nbd.CMD_FLAG_FUA); h.cache(1 << 20, 0); h.flush()

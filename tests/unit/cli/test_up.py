@@ -103,7 +103,8 @@ def die(event, _):
     if event == "os.rename" and next(writes) == int(sys.argv[3]):
         os._exit(9)
 sys.addaudithook(die)
-change(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), sys.argv[2], plain_links=False)
+change(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), sys.argv[2], \
+plain_links=False)
 """
 
 

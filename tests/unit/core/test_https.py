@@ -158,10 +158,16 @@ def test_remote_clients_are_redirected_to_https(files):
 
 
 FORWARDED = [
-    (["X-Forwarded-Proto: https", "X-Forwarded-For: 10.0.0.1, 192.0.2.7"], "https://inside 192.0.2.7 0"),
+    (
+        ["X-Forwarded-Proto: https", "X-Forwarded-For: 10.0.0.1, 192.0.2.7"],
+        "https://inside 192.0.2.7 0",
+    ),
     (["X-Forwarded-For: 192.0.2.7, 127.0.0.2"], "http://inside 192.0.2.7 0"),
     (["X-Forwarded-For: 192.0.2.7, nonsense"], "http://inside 127.0.0.2 0"),
-    (["X-Forwarded-Proto: gopher", "X-Forwarded-Host: cloud.example.org"], "http://cloud.example.org 127.0.0.2 0"),
+    (
+        ["X-Forwarded-Proto: gopher", "X-Forwarded-Host: cloud.example.org"],
+        "http://cloud.example.org 127.0.0.2 0",
+    ),
 ]  # fmt: skip
 
 

@@ -16,7 +16,10 @@ from proxy.iam_relay import ORIGIN, Origin, Relay, service_of
 from tests.support.iam_harness import HOST, IamSite
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"
-SCOPE = b"AWS4-HMAC-SHA256 Credential=A/20261222/us-east-1/%s/aws4_request, SignedHeaders=host, Signature=0"
+SCOPE = (
+    b"AWS4-HMAC-SHA256 Credential=A/20261222/us-east-1/%s/aws4_request, "
+    b"SignedHeaders=host, Signature=0"
+)
 
 
 def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:

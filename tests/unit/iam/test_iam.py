@@ -106,13 +106,32 @@ def test_access_key_can_be_deactivated_and_deleted(site: IamSite) -> None:
     [
         ("CreateUser", {"UserName": "Ann"}, "EntityAlreadyExists"),
         ("CreateUser", {"UserName": "a/b"}, "ValidationError"),
-        ("CreateUser", {"UserName": "b", "PermissionsBoundary": "arn:aws:iam::aws:policy/x"}, "NotImplemented"),
+        (
+            "CreateUser", {"UserName": "b", "PermissionsBoundary": "arn:aws:iam::aws:policy/x"},
+            "NotImplemented",
+        ),
         ("GetUser", {"UserName": "nobody"}, "NoSuchEntity"),
         ("DeleteUser", {"UserName": "ann"}, "DeleteConflict"),
-        ("PutUserPolicy", {"UserName": "ann", "PolicyName": "p", "PolicyDocument": "{}"}, "MalformedPolicyDocument"),
-        ("PutUserPolicy", {"UserName": "ann", "PolicyName": "p", "PolicyDocument": document_of(Action=["s3:GetObject"] * 200)}, "LimitExceeded"),
-        ("AttachUserPolicy", {"UserName": "ann", "PolicyArn": "arn:aws:iam::123456789012:policy/x"}, "NoSuchEntity"),
-        ("DeletePolicy", {"PolicyArn": "arn:aws:iam::aws:policy/AmazonS3FullAccess"}, "AccessDenied"),
+        (
+            "PutUserPolicy", {"UserName": "ann", "PolicyName": "p", "PolicyDocument": "{}"},
+            "MalformedPolicyDocument",
+        ),
+        (
+            "PutUserPolicy",
+            {
+                "UserName": "ann", "PolicyName": "p",
+                "PolicyDocument": document_of(Action=["s3:GetObject"] * 200),
+            },
+            "LimitExceeded",
+        ),
+        (
+            "AttachUserPolicy",
+            {"UserName": "ann", "PolicyArn": "arn:aws:iam::123456789012:policy/x"}, "NoSuchEntity",
+        ),
+        (
+            "DeletePolicy", {"PolicyArn": "arn:aws:iam::aws:policy/AmazonS3FullAccess"},
+            "AccessDenied",
+        ),
         ("GetLoginProfile", {"UserName": "ann"}, "NoSuchEntity"),
         ("CreateLoginProfile", {"UserName": "ann", "Password": "x"}, "NotImplemented"),
         ("ListUsers", {"Marker": "é"}, "ValidationError"),

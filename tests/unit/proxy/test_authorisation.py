@@ -87,7 +87,9 @@ TABLE = {
     "a policy allows all to read": (policy(action="s3:GetObject"), ALL, "get", "get", "get"),
     "that restricted": (policy(action="s3:GetObject") | BLOCK, ALL, "", "", ""),
     "a policy denies": (policy("Deny"), "", "", "", ""),
-    "a policy denies what lists give": (policy("Deny", action="s3:GetObject") | PUBLIC, "list put delete", "list", "list", "list"),
+    "a policy denies what lists give": (
+        policy("Deny", action="s3:GetObject") | PUBLIC, "list put delete", "list", "list", "list",
+    ),
     "a policy denies one": (
         policy("Deny", {"AWS": "partner"}) | PUBLIC, ALL, "", "get list", "get list",
     ),
@@ -95,7 +97,8 @@ TABLE = {
         policy("Deny", {"AWS": DIGITS["AUTH_partner"]}) | PUBLIC, ALL, "", "get list", "get list",
     ),
     "a policy on the caller's digits": (
-        policy("Deny", Condition={"StringEquals": {"aws:PrincipalAccount": DIGITS["AUTH_partner"]}}) | PUBLIC,
+        policy("Deny", Condition={"StringEquals": {"aws:PrincipalAccount": DIGITS["AUTH_partner"]}})
+        | PUBLIC,
         ALL, "", "get list", "get list",
     ),
     "a policy on the owner's digits": (

@@ -87,7 +87,14 @@ ROWS = [line.split() for line in TABLE.strip().splitlines()]
 # account's resource, or are authorized from their body.
 OF_ACCOUNT = {"GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"}
 OTHERS = {"ListBuckets", "CreateBucket", "DeleteObjects", "PostObject", "UpdateObjectEncryption"}
-NEW = {"PutObject", "CopyObject", "CreateMultipartUpload", "UploadPart", "UploadPartCopy", "CompleteMultipartUpload"}  # fmt: skip
+NEW = {
+    "PutObject",
+    "CopyObject",
+    "CreateMultipartUpload",
+    "UploadPart",
+    "UploadPartCopy",
+    "CompleteMultipartUpload",
+}
 
 
 def statuses_by_caller(

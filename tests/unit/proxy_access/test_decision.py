@@ -219,7 +219,10 @@ TAGGED = statement(Condition={"StringEquals": {"s3:ExistingObjectTag/open": "yes
         (OWNER, "ListBucket", policy(TAGGED), False),
         (OWNER, "GetObject", {"s3:foreign-writes": "1"}, True),
         (OWNER, "PutObject", {"s3:foreign-writes": "1"}, False),
-        (OWNER, "GetObject", {"s3:foreign-writes": "1", "s3:ownership": "BucketOwnerEnforced"}, False),
+        (
+            OWNER, "GetObject", {"s3:foreign-writes": "1", "s3:ownership": "BucketOwnerEnforced"},
+            False,
+        ),
         (ADMINISTRATOR, "GetObject", {"s3:foreign-writes": "1"}, False),
         (READER, "PutObject", {}, False),
         (NOBODY, "GetObject", {}, True),

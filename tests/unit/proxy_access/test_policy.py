@@ -308,8 +308,9 @@ def test_matching_is_fast_for_pathological_patterns():
 @pytest.mark.parametrize(
     ("pattern", "bucket", "objects"),
     [
-        ("b", True, False), ("b/", False, False), ("b*", True, True), ("b/*", False, True), ("*", True, True),
-        ("?", True, False), ("?/?", False, True), ("c*", False, False), ("*x", False, True), ("b/?*", False, True),
+        ("b", True, False), ("b/", False, False), ("b*", True, True), ("b/*", False, True),
+        ("*", True, True), ("?", True, False), ("?/?", False, True), ("c*", False, False),
+        ("*x", False, True), ("b/?*", False, True),
     ],
 )  # fmt: skip
 def test_resource_pattern_matches_bucket_objects_or_both(pattern, bucket, objects):

@@ -45,7 +45,10 @@ def test_recreating_own_bucket_succeeds_only_in_us_east_1(s3, bucket):
         assert (again.status, again.code) == (409, "BucketAlreadyOwnedByYou")
         location = other.call("GET", "/abc", ["location"])
         assert location.xml("LocationConstraint").text == "eu-central-1"
-        body = b"<CreateBucketConfiguration><LocationConstraint>eu-central-1</LocationConstraint></CreateBucketConfiguration>"
+        body = (
+            b"<CreateBucketConfiguration><LocationConstraint>eu-central-1</LocationConstraint>"
+            b"</CreateBucketConfiguration>"
+        )
         assert other.call("PUT", "/abd", body=body).status == 200
         wrong = body.replace(b"eu-central-1", b"ap-south-1")
         response = other.call("PUT", "/abe", body=wrong)

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.proxy_s3.test_object_api import refusal
 
 KEYS = [
-    "a", "a/1", "a/2", "a/b/3", "asdf+b", "b", "foo+1/bar", "foo/bar/xyzzy", "quux ab/thud", "z/", "z/1",
-    "ü/1", "😀",
+    "a", "a/1", "a/2", "a/b/3", "asdf+b", "b", "foo+1/bar", "foo/bar/xyzzy", "quux ab/thud", "z/",
+    "z/1", "ü/1", "😀",
 ]  # fmt: skip
 
 

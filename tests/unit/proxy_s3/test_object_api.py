@@ -53,8 +53,9 @@ def test_object_round_trips_with_its_headers_and_metadata(s3, bucket):
 @pytest.mark.parametrize(
     "key",
     [
-        "a b", "a+b", "ü/€/😀", "..", "../x", "a/../b", "a//b", "/", "//", "/a", "a/", "%2e%2e", "%",
-        "a?b#c", "a&b=c", "\\..\\x", "a\tb", "a\nb", "\x01", "~!@$^*()_-", "k" * 1024, "'\"<>",
+        "a b", "a+b", "ü/€/😀", "..", "../x", "a/../b", "a//b", "/", "//", "/a", "a/",
+        "%2e%2e", "%", "a?b#c", "a&b=c", "\\..\\x", "a\tb", "a\nb", "\x01", "~!@$^*()_-",
+        "k" * 1024, "'\"<>",
     ],
 )  # fmt: skip
 def test_keys_are_opaque(s3, bucket, key):

@@ -22,7 +22,10 @@ def allow(*actions, resource=OPEN, **more):
 
 STATEMENTS = [
     allow("s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:CreateBucket"),
-    allow("s3:ListBucket", resource="arn:aws:s3:::box", Condition={"StringLike": {"s3:prefix": "open/*"}}),
+    allow(
+        "s3:ListBucket", resource="arn:aws:s3:::box",
+        Condition={"StringLike": {"s3:prefix": "open/*"}},
+    ),
 ]  # fmt: skip
 
 

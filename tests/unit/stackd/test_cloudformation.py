@@ -42,7 +42,8 @@ Mappings:
 Resources:
   Vpc:
     Type: AWS::EC2::VPC
-    Properties: {{CidrBlock: !Ref Range, Tags: [{{Key: Name, Value: !Sub "${{AWS::StackName}}-vpc"}}]}}
+    Properties: {{CidrBlock: !Ref Range, Tags: [{{Key: Name, Value: !Sub \
+"${{AWS::StackName}}-vpc"}}]}}
   Gateway: {{Type: AWS::EC2::InternetGateway}}
   Attached:
     Type: AWS::EC2::VPCGatewayAttachment
@@ -75,7 +76,8 @@ Resources:
         - {{IpProtocol: tcp, FromPort: 80, ToPort: 80, CidrIp: 0.0.0.0/0}}
   Disk:
     Type: AWS::EC2::Volume
-    Properties: {{Size: !Ref Size, VolumeType: gp3, AvailabilityZone: !GetAtt Server.AvailabilityZone}}
+    Properties: {{Size: !Ref Size, VolumeType: gp3, AvailabilityZone: !GetAtt \
+Server.AvailabilityZone}}
   Server:
     Type: AWS::EC2::Instance
     Properties:

@@ -29,7 +29,10 @@ def in_lines(text: str) -> str:
         (base64.urlsafe_b64encode(b"???>>>" + LONG.encode()).decode(), HIDDEN),
         (in_lines("nothing in here to hide"), in_lines("nothing in here to hide")),
         ("0123456789abcdef 0123456789abcdef", "0123456789abcdef 0123456789abcdef"),
-        ([{ADDRESS: (ADDRESS, 1, None)}], [{ADDRESS[:32] + HIDDEN: [ADDRESS[:32] + HIDDEN, 1, None]}]),
+        (
+            [{ADDRESS: (ADDRESS, 1, None)}],
+            [{ADDRESS[:32] + HIDDEN: [ADDRESS[:32] + HIDDEN, 1, None]}],
+        ),
     ],
 )  # fmt: skip
 def test_plain_and_encoded_secrets_are_masked(told: object, shown: object) -> None:
