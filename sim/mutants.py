@@ -31,7 +31,7 @@ MUTANTS = {
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
-# tests/sim/test_ring_change.py and test_once.py.
+# tests/sim/test_ring_change.py and test_exactly_once.py.
 SCHEDULED = {
     "no-joint-majority": "only the old replicas form the quorum while a range moves",
     "sweep-without-grace": "the sweep deletes unreferenced blobs regardless of age",

@@ -13,7 +13,7 @@ from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import rule_of
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import PageRequest, sent
-from tests.dashboard.test_people import add_colleague
+from tests.dashboard.test_identity_pages import add_colleague
 from tests.dashboard.visitor import LoadedPage
 from tests.support.console_harness import ConsoleSite, Person
 

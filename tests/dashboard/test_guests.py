@@ -10,7 +10,7 @@ import pytest
 
 from tests.dashboard import browser
 from tests.dashboard.test_browser import VIEWS
-from tests.dashboard.test_machines import until
+from tests.dashboard.test_compute_pages import until
 from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import boto3
 
-from tests.dashboard.test_strangers import api_request
+from tests.dashboard.test_foreign_content import api_request
 from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 

@@ -25,7 +25,7 @@ from store.record import OBJECTS, BodyDigest, Draft, ObjectName
 from store.repair.peers import call_for_body
 from store.repair.resync import relearn
 from store.repair.throttle import Throttle
-from tests.sim.test_once import HISTORIES
+from tests.sim.test_exactly_once import HISTORIES
 from tests.support.virtual_time import World, run
 
 ACCOUNT = "AUTH_story"

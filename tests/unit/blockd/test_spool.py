@@ -18,7 +18,7 @@ from blockd.agent.spool import Record, Spool, decode_records, encode_record, res
 from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.alone_disk import AloneDisk
-from tests.unit.volume.test_trouble import Moody, on_moody
+from tests.unit.volume.test_store_failures import Moody, on_moody
 from volume.contract import BLOCK_BYTES, Taken, Told
 from volume.manager import StoreVolumes
 from volume.memory import MemoryDisk, MemoryVolumes

@@ -15,8 +15,8 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES, Site
-from tests.unit.proxy_s3.test_denied_doors import rule as put_policy
-from tests.unit.proxy_s3.test_denied_doors import statement
+from tests.unit.proxy_s3.test_conditional_denials import rule as put_policy
+from tests.unit.proxy_s3.test_conditional_denials import statement
 from tests.unit.proxy_s3.test_multipart_api import BIG
 from tests.unit.proxy_s3.test_object_api import refusal
 from tests.unit.proxy_s3.test_post_api import encode, send, signed

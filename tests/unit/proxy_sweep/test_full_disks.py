@@ -13,7 +13,7 @@ from objectd.device import FULL_RESERVE_BYTES
 from store.record import Draft
 from store.sweep import agent
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
-from tests.unit.proxy_store.test_room import BODY, patient_store, piece_count
+from tests.unit.proxy_store.test_full_cluster import BODY, patient_store, piece_count
 
 PROMPT_S = 80
 SLOW_S = 200

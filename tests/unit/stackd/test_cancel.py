@@ -17,8 +17,8 @@ from tests.support.orchestration_harness import (
 )
 from tests.unit.stackd import test_deployments
 from tests.unit.stackd.test_actions import act
-from tests.unit.stackd.test_going_back import around, begin, everywhere, version
 from tests.unit.stackd.test_restoration import cancel, server_of, volumes_of
+from tests.unit.stackd.test_rollback_restores import around, begin, everywhere, version
 from tests.unit.stackd.test_snapshots import DISK, SERVER, _disks, _taken, _words, _write
 
 WAYS = ("cancel_update", "cancel_without_rollback")

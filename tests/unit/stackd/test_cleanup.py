@@ -11,8 +11,8 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_going_back import around, version
 from tests.unit.stackd.test_restoration import volumes_of
+from tests.unit.stackd.test_rollback_restores import around, version
 from tests.unit.stackd.test_schemas import ids, server
 from tests.unit.stackd.test_snapshots import DISK, _words, _write
 

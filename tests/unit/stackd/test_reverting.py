@@ -15,9 +15,9 @@ from tests.support.orchestration_harness import (
     slow,
     template_of,
 )
-from tests.unit.stackd.test_going_back import around, begin, everywhere, version
 from tests.unit.stackd.test_instance_updates import instance_group, members
 from tests.unit.stackd.test_restoration import cancel, volumes_of
+from tests.unit.stackd.test_rollback_restores import around, begin, everywhere, version
 from tests.unit.stackd.test_schemas import ids, server
 from tests.unit.stackd.test_snapshots import DISK, _words, _write
 

@@ -9,7 +9,7 @@ import pytest
 
 from dashboard.app import PAGES
 from dashboard.services import NEEDS, lacking
-from tests.dashboard.test_machines import until
+from tests.dashboard.test_compute_pages import until
 from tests.dashboard.visitor import Visitor
 from tests.support.console_harness import ConsoleSite, Person
 
