@@ -25,8 +25,8 @@ import networkd.rules
 import networkd.service
 from computed.app import create_app, prepare
 from computed.contract import Capacity
+from computed.create import nic_request, transaction
 from computed.create import request as create_request
-from computed.create import transaction
 from computed.db import flavors, hosts, servers
 from computed.rules import RULES
 from computed.scheduler import select_host
@@ -74,7 +74,7 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
         None,
         {},
         [{"device": "vda"}],
-        create_request.Nics([]),
+        nic_request.Nics([]),
         ["default"],
         "",
         "",
@@ -156,7 +156,7 @@ def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Tabl
         claim = {"consumer_id": row["id"], "provider_id": host_id, "resource_class": name}
         allocation_row = {"id": service.new_id(), "used": used, "updated_us": now_us, **claim}
         yield providers.allocation, allocation_row
-    nic = create_request.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
+    nic = nic_request.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
     nic |= {
         "server_id": row["id"],
         "port_id": service.new_id(),

@@ -1,6 +1,7 @@
 """Implementations of `Env` and `Disk` on the operating system.
 
-This is the only module that may use clocks, randomness and threads.
+Only this module, `core.disk_writer` and `core.fault_injection` may use clocks, randomness and
+threads.
 
 `append_synced` runs writev and fdatasync in the device's own thread, so the event loop can gather
 the next group commit meanwhile. Reads try the page cache first (RWF_NOWAIT) and use a thread only
@@ -14,7 +15,6 @@ import contextlib
 import ctypes
 import errno
 import os
-import queue
 import random
 import sys
 import threading
@@ -25,22 +25,22 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, TypeVar
 
-import msgspec
-
+from core.disk_writer import (
+    STREAMING_BYTES_MIN,
+    Writer,
+    always,
+    write_all,
+)
 from core.env import Buffer
 from core.errors import Refused
+from core.fault_injection import FAULTS
 from core.reserved_space import NO_ROOM, Ballast
 from core.shared_memory import RealSharedMemory, open_memory
 from core.sql.fair_lock import FairLock
 
 T = TypeVar("T")
-IOV_MAX = 1024
-# Writes of at least this size are not kept in the page cache.
-STREAMING_BYTES_MIN = 1024 * 1024
 # Appends up to this size are small, and zeros are written ahead of them.
 SMALL_BYTES = 32 * 1024
-SWIFT_S = 0.001  # The longest sync that may block the event loop.
-STALLED_S = 0.05
 # Consecutive small appends before zeros are written ahead. Between large appends the zeros would be
 # wasted.
 SMALL_COUNT = 8
@@ -61,79 +61,6 @@ def worked_s() -> float:
     return time.thread_time()
 
 
-class Faults:
-    """Fault injection for real processes: clock skew, and slow, full or broken disks.
-
-    The file named by RINGSTACK_FAULTS is reloaded when it changes. If the variable is unset, as it
-    always is in production, no faults are injected and no file is read.
-    """
-
-    EVERY_S = 0.2
-
-    def __init__(self, path: str) -> None:
-        self._path = Path(path)
-        self._looked = 0.0
-        self._stamp = -1
-        self._clock_skew_us = 0
-        self._disks: dict[str, FaultyDisk] = {}
-
-    def _look(self) -> None:
-        now = time.monotonic()
-        if now - self._looked < self.EVERY_S:
-            return
-        self._looked = now
-        with contextlib.suppress(OSError, msgspec.MsgspecError):
-            stamp = self._path.stat().st_mtime_ns
-            if stamp != self._stamp:
-                fault_config = msgspec.json.decode(self._path.read_bytes(), type=FaultConfig)
-                self._clock_skew_us = int(fault_config.clock_skew_s * 1e6)
-                self._disks = fault_config.disks
-                self._stamp = stamp
-
-    def clock_skew_us(self) -> int:
-        """Return the offset to add to the wall clock, in microseconds."""
-        self._look()
-        return self._clock_skew_us
-
-    def disk(self, path: str) -> FaultyDisk | None:
-        """Return the fault configured for the disk that holds `path`, if any."""
-        self._look()
-        for root, fault in self._disks.items():
-            if path.startswith(root):
-                return fault
-        return None
-
-    def strike(self, path: str, *, writing: bool) -> None:
-        """Apply a disk's configured delay or OSError; call this only where blocking is safe."""
-        fault = self.disk(path)
-        if fault is None:
-            return
-        time.sleep(fault.delay_s)
-        if fault.broken:
-            raise OSError(errno.EIO, "injected by a fault test")
-        if fault.full and writing:
-            raise OSError(errno.ENOSPC, "injected by a fault test")
-
-
-class FaultyDisk(msgspec.Struct, frozen=True):
-    """The injected faults of one device."""
-
-    delay_s: float = 0.0
-    full: bool = False
-    broken: bool = False
-
-
-class FaultConfig(msgspec.Struct, frozen=True):
-    """The fault file's contents: the clock skew in seconds, and disk faults by path prefix."""
-
-    clock_skew_s: float = 0.0
-    disks: dict[str, FaultyDisk] = {}
-
-
-FAULTS_FILE = "RINGSTACK_FAULTS"
-_FAULTS = Faults(os.environ[FAULTS_FILE]) if FAULTS_FILE in os.environ else None
-
-
 class RealEnv:
     """The operating system's clock and entropy, and a small pool for blocking work."""
 
@@ -146,7 +73,7 @@ class RealEnv:
     def wall_us(self) -> int:
         """Return microseconds since the Unix epoch."""
         now_us = time.time_ns() // 1000
-        return now_us if _FAULTS is None else now_us + _FAULTS.clock_skew_us()
+        return now_us if FAULTS is None else now_us + FAULTS.clock_skew_us()
 
     def random_bytes(self, count: int) -> bytes:
         """Return random bytes from the kernel."""
@@ -193,141 +120,13 @@ class RealEnv:
         return False
 
 
-class _Streaming:
-    """Whether the kernel supports writes that bypass the page cache (Linux 6.14).
-
-    Filling new cache pages was three quarters of the cost of storing large objects. Pages that are
-    released immediately get recycled, which doubles the speed of the whole path.
-    """
-
-    flag = 0x80  # RWF_DONTCACHE, or 0 after the kernel or file system has rejected it.
-
-
-def _write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-    """Write all buffers at `offset` in as few system calls as possible."""
-    left = sum(map(len, buffers))
-    large = left >= STREAMING_BYTES_MIN
-    while left:
-        written = _write_some(fd, buffers[:IOV_MAX], offset, large=large)
-        if written == 0:
-            raise OSError(errno.EIO, "the device accepted no bytes")
-        offset += written
-        left -= written
-        if left:
-            buffers = _after(buffers, written)
-
-
-def _after(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
-    """Return the buffers that remain after the first `written` bytes."""
-    index = 0
-    while written >= len(buffers[index]):
-        written -= len(buffers[index])
-        index += 1
-    return [memoryview(buffers[index])[written:], *buffers[index + 1 :]]
-
-
-def _write_some(fd: int, buffers: Sequence[Buffer], offset: int, *, large: bool) -> int:
-    if large and _Streaming.flag:
-        try:
-            return os.pwritev(fd, buffers, offset, _Streaming.flag)
-        except OSError as error:
-            if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
-                raise
-            _Streaming.flag = 0
-    return os.pwritev(fd, buffers, offset)
-
-
-def _always() -> bool:
-    return True
-
-
-class Writer:
-    """A device's sync thread, which passes results directly to the event loop.
-
-    Per commit it costs 8 µs of CPU and 10 µs of latency, compared with 23 and 48 for an executor.
-    `alone` returns True if the event loop serves only this disk and so may block on it.
-    """
-
-    def __init__(self, alone: Callable[[], bool] = _always) -> None:
-        self._alone = alone
-        self._began_s: float | None = None  # Start time of the running operation.
-        self._queue: queue.SimpleQueue[tuple[asyncio.Future[None], Callable[[], None]]] = (
-            queue.SimpleQueue()
-        )
-        self._thread: threading.Thread | None = None
-        self._ended_s = self._took_s = 0.0  # End time and duration of the last operation.
-
-    def run_now(self, work: Callable[[], None]) -> bool:
-        """Run `work` inline if the disk is fast and idle at least half of the time.
-
-        Otherwise do nothing and return False.
-
-        Raises:
-            OSError: The operation failed.
-        """
-        if self._took_s >= min(SWIFT_S, time.monotonic() - self._ended_s) or not self._alone():
-            return False
-        error = self._timed(work)
-        if error is not None:
-            raise error
-        return True
-
-    def stalled(self) -> bool:
-        """Return True if the running operation has taken longer than `STALLED_S`."""
-        began_s = self._began_s
-        return began_s is not None and time.monotonic() - began_s > STALLED_S
-
-    def submit(self, work: Callable[[], None]) -> asyncio.Future[None]:
-        """Run `work` in the thread and return a future for its completion or exception."""
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="sync", daemon=True)
-            self._thread.start()
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._queue.put((future, work))
-        return future
-
-    def _run(self) -> None:
-        while True:
-            future, work = self._queue.get()
-            error = self._timed(work)
-            with contextlib.suppress(RuntimeError):  # The loop was closed in the meantime.
-                future.get_loop().call_soon_threadsafe(_finish, future, error)
-
-    def _timed(self, work: Callable[[], None]) -> OSError | None:
-        begins_s = self._began_s = time.monotonic()
-        error = _error_of(work)
-        self._began_s, self._ended_s = None, time.monotonic()
-        self._took_s = self._ended_s - begins_s
-        return error
-
-
-def _error_of(work: Callable[[], None]) -> OSError | None:
-    """Run `work` and return any exception as an OSError, so that no waiter hangs."""
-    try:
-        work()
-    except OSError as failure:
-        return failure
-    except Exception as failure:
-        return OSError(errno.EIO, f"{type(failure).__name__}: {failure}")
-    return None
-
-
-def _finish(future: asyncio.Future[None], error: OSError | None) -> None:
-    if future.cancelled():
-        return
-    if error is None:
-        future.set_result(None)
-    else:
-        future.set_exception(error)
-
-
 def _fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview) -> bool:
     """Fill `target` if the whole range is in the page cache, and return True if so.
 
     Raises:
         OSError: The read failed.
     """
-    if _FAULTS is not None and _FAULTS.disk(path) is not None:
+    if FAULTS is not None and FAULTS.disk(path) is not None:
         return False
     try:
         return os.preadv(fd, (target,), offset, NOWAIT) == len(target)
@@ -409,8 +208,8 @@ class RealFile:
     def _append(self, buffers: Sequence[Buffer], total: int) -> None:
         offset = self._size
         self._small = self._small + 1 if total <= SMALL_BYTES else 0
-        if _FAULTS is not None:
-            _FAULTS.strike(self._path, writing=True)
+        if FAULTS is not None:
+            FAULTS.strike(self._path, writing=True)
         try:
             self._write(buffers, offset, total)
         except OSError as error:
@@ -428,21 +227,21 @@ class RealFile:
         if offset + total <= self._filled:
             # Write the last page in full, so that the kernel need not read it first.
             rest = min(-(offset + total) % PAGE_BYTES, self._filled - offset - total)
-            _write_all(self._fd, [*buffers, ZEROS[:rest]], offset)
+            write_all(self._fd, [*buffers, ZEROS[:rest]], offset)
         elif self._small < SMALL_COUNT:
-            _write_all(self._fd, buffers, offset)
+            write_all(self._fd, buffers, offset)
         else:
             self._write_ahead(buffers, offset, total)
 
     def _write_ahead(self, buffers: Sequence[Buffer], offset: int, total: int) -> None:
         """Write the buffers followed by zeros, omitting the zeros if the disk is full."""
         try:
-            _write_all(self._fd, [*buffers, ZEROS], offset)
+            write_all(self._fd, [*buffers, ZEROS], offset)
             self._filled = offset + total + len(ZEROS)
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise
-            _write_all(self._fd, buffers, offset)
+            write_all(self._fd, buffers, offset)
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Read from the page cache only, or return None."""
@@ -479,8 +278,8 @@ class RealFile:
 
     def read_now(self, offset: int, length: int) -> bytes:
         """Read up to `length` bytes with blocking calls."""
-        if _FAULTS is not None:
-            _FAULTS.strike(self._path, writing=False)
+        if FAULTS is not None:
+            FAULTS.strike(self._path, writing=False)
         length = self._within(offset, length)
         parts: list[bytes] = []
         while length > 0:
@@ -532,7 +331,7 @@ class RealDisk:
     The operator chooses `root`, and Ringstack owns all paths below it. See `Writer` for `alone`.
     """
 
-    def __init__(self, root: Path, alone: Callable[[], bool] = _always) -> None:
+    def __init__(self, root: Path, alone: Callable[[], bool] = always) -> None:
         self.root = root
         self._writer = Writer(alone)
         self._reader = ThreadPoolExecutor(4, thread_name_prefix="read")
@@ -576,7 +375,7 @@ class RealDisk:
 
     def free_bytes(self) -> int:
         """Return the available bytes according to statvfs."""
-        fault = None if _FAULTS is None else _FAULTS.disk(str(self.root))
+        fault = None if FAULTS is None else FAULTS.disk(str(self.root))
         if fault is not None and fault.full:
             return 0
         try:
@@ -737,7 +536,7 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
         try:
             if owner := _other_owner(path.parent):
                 os.fchown(fd, *owner)
-            _write_all(fd, [data], 0)
+            write_all(fd, [data], 0)
             os.fsync(fd)
         finally:
             os.close(fd)

@@ -21,7 +21,7 @@ from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.purge import DELETED_RANGE
 from store.reaper import RETIRED_RANGE
-from store.registers import Register
+from store.register_types import Register
 
 log = logging.getLogger("ringstack.expirer")
 

@@ -20,8 +20,8 @@ from core.sql.rows import Row
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.template.definition import ResolvedTemplate
-from stackd.template.functions import UNKNOWN
 from stackd.template.hot import nearest
+from stackd.template.resolver import UNKNOWN
 
 ASKED_MAX = 200  # Maximum number of checks per template.
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"

@@ -82,7 +82,8 @@ from store.record import (
     VersionRow,
     VersionSummary,
 )
-from store.registers import Mutated, NewRecord, Register, Registers, Stored, same
+from store.register_types import Mutated, NewRecord, Register, Stored, same
+from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -48,7 +48,8 @@ from store.record import (
     ListQuery,
     Summary,
 )
-from store.registers import NewRecord, Register, Registers, Stored
+from store.register_types import NewRecord, Register, Stored
+from store.registers import Registers
 from store.round import Round
 from store.versions import ATTRIBUTE
 

@@ -17,7 +17,7 @@ from store.blobs import Written
 from store.body import StoredBody
 from store.contract import Check, Choose, VersionDelete
 from store.record import Draft, ObjectRecord, Versions
-from store.registers import NewRecord, Stored
+from store.register_types import NewRecord, Stored
 from store.versions import ENABLED, NULL
 
 

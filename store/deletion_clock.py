@@ -16,7 +16,8 @@ from core.errors import RingstackError
 from core.jump_safe_clock import LASTING_S, SECOND_US, JumpSafeClock
 from store import names
 from store.record import ObjectRecord
-from store.registers import NewRecord, Register, Registers, Stored
+from store.register_types import NewRecord, Register, Stored
+from store.registers import Registers
 
 log = logging.getLogger("ringstack.expirer")
 

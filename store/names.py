@@ -24,7 +24,7 @@ from store.record import (
     Versions,
     VersionSummary,
 )
-from store.registers import NewRecord
+from store.register_types import NewRecord
 
 PACKED_EXTENTS = 20_000
 PART_LOOK_S = 86_400  # Delay before checking whether a part's owner still exists.

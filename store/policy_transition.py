@@ -10,7 +10,7 @@ from store.body import StoredBody
 from store.contract import AttributeChange, Check
 from store.decision import living, source_changed, stored_record
 from store.record import Extent, ObjectRecord
-from store.registers import NewRecord, Stored
+from store.register_types import NewRecord, Stored
 
 
 class Move:

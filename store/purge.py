@@ -23,7 +23,8 @@ from store.containers import Containers, Handle
 from store.ranges import Ranges
 from store.reaper import Reaper
 from store.record import PARTS, UPLOADS, VERSIONS, ListQuery, ObjectName, ObjectRecord, Summary
-from store.registers import NewRecord, Register, Registers, Stored, same
+from store.register_types import NewRecord, Register, Stored, same
+from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -25,7 +25,8 @@ from store import propose
 from store.cluster import Cluster, Target
 from store.majority import Majority
 from store.record import ListQuery
-from store.registers import Register, Registers
+from store.register_types import Register
+from store.registers import Registers
 from store.round import HEDGE_S, Replies, Round, call_each, preferred
 
 LIST_TIMEOUT_S = 10.0

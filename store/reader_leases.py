@@ -30,7 +30,8 @@ from store.capacity import LOOK_S, Capacity
 from store.concurrent import each
 from store.ranges import Ranges
 from store.record import Extent, ListQuery, ObjectRecord, Summary
-from store.registers import NewRecord, Register, Registers, Stored
+from store.register_types import NewRecord, Register, Stored
+from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -29,7 +29,8 @@ from store import names
 from store.blobs import Blobs
 from store.capacity import HURRIED_S, LOOK_S, Capacity
 from store.record import Extent, ObjectRecord, PartMark
-from store.registers import Mutated, Register, Registers
+from store.register_types import Mutated, Register
+from store.registers import Registers
 from store.versions import dropped
 
 log = logging.getLogger("ringstack.store")

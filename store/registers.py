@@ -24,76 +24,30 @@ from objectd import wire
 from store import envelope as envelopes
 from store import propose
 from store.cluster import Cluster, Replicas
-from store.envelope import NIL, Envelope
+from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
 from store.propose import Blocked, Fenced, QuorumValue
 from store.range_prepare import AGAIN_S, SERIES_S, Series, after
+from store.register_types import (
+    ABSENT,
+    Decide,
+    Mutated,
+    NewRecord,
+    Register,
+    Stored,
+    accept_head,
+    check_size,
+    envelope_of,
+    same,
+    stored_of,
+)
 from store.round import HEDGE_S, Replies, Round, preferred
 
 ROUND_TIMEOUT_S = 3.0
 # Other replicas may still store the record, which saves a round.
 ACCEPT_REFUSED_WAIT_S = 0.25
 NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding with 503.
-RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
-
-
-class Register(NamedTuple):
-    """Address of a register."""
-
-    range_id: bytes
-    name: bytes
-    stage: int
-
-
-class Stored(NamedTuple):
-    """A confirmed record. `record` is msgpack nil for a tombstone or absent register."""
-
-    ballot: bytes
-    flags: int
-    record: bytes
-    inline: bytes
-    summary: bytes = b""
-    size: int = 0
-    expires_s: int = 0
-
-    @property
-    def exists(self) -> bool:
-        """Whether the register has a record that is not a tombstone."""
-        return self.record != NIL
-
-
-class NewRecord(NamedTuple):
-    """The value that a mutation stores.
-
-    A `record` of NIL creates a tombstone. `stamp` is the lowest generation in which its newly
-    referenced blobs were written or touched.
-    """
-
-    record: bytes
-    summary: bytes = b""
-    inline: bytes = b""
-    flags: int = 0
-    size: int = 0
-    expires_s: int = 0
-    stamp: int = wire.NOTHING_NEW
-
-
-class Mutated(NamedTuple):
-    """Outcome of a mutation: the previous value and the current ballot.
-
-    `new` is None if `decide` kept the record. `certain` is False if an earlier attempt of this
-    request took effect, in which case `before` may be its result.
-    """
-
-    before: Stored
-    ballot: bytes
-    new: NewRecord | None
-    certain: bool = True
-
-
-ABSENT = Stored(ZERO, 0, NIL, b"")
-Decide = Callable[[Stored], NewRecord | None]
 
 
 class Sent(NamedTuple):
@@ -293,8 +247,8 @@ class Registers:
             return None
         child = envelopes.descend(envelope_of(value), ballot, new.record)
         body = b"".join((new.summary, envelopes.seal(child), new.inline))
-        _check_size(new, body)
-        head = _accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
+        check_size(new, body)
+        head = accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
         work = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
         self._cluster.env.yield_cpu()
         return Sent(register, decide, ballot, new, work)
@@ -325,8 +279,8 @@ class Registers:
         if "overwrite-untold" in self._broken:
             envelope = Envelope(ZERO, (), envelope.record)
         body = b"".join((new.summary, envelopes.seal(envelope), new.inline))
-        _check_size(new, body)
-        heads = [_accept_head(register, 0, ballot, new=new, body=body) for register in registers]
+        check_size(new, body)
+        heads = [accept_head(register, 0, ballot, new=new, body=body) for register in registers]
         call = wire.encode(wire.AcceptAll(heads))
         with contextlib.suppress(Moved):
             if await self._store(replicas, wire.ACCEPT_ALL, call, body) is None:
@@ -379,7 +333,7 @@ class Registers:
             child = envelopes.descend(parent, request_id, new.record)
             body = b"".join((new.summary, envelopes.seal(child), new.inline))
             try:
-                _check_size(new, body)
+                check_size(new, body)
             # An accept from an earlier attempt may already be in flight.
             except Refused as too_large:
                 new, refusal = None, too_large
@@ -390,7 +344,7 @@ class Registers:
                 # Break the cycle between the exception and this frame, which holds all data read.
                 del refusal
         attempt.request_id, attempt.sent = request_id, True
-        head = _accept_head(register, value.generation, ballot, new=new, body=body)
+        head = accept_head(register, value.generation, ballot, new=new, body=body)
         blocked = await self._store(replicas, wire.ACCEPT, head, body)
         return blocked or Mutated(current, ballot, new)
 
@@ -536,7 +490,7 @@ class Registers:
             Moved: The range has moved.
             UnknownOutcome: The accept was fenced or too late.
         """
-        head = _accept_head(register, basis, ballot, new=new, body=body, settles=True)
+        head = accept_head(register, basis, ballot, new=new, body=body, settles=True)
         return await self._store(replicas, wire.ACCEPT, head, body)
 
     async def _store(
@@ -599,60 +553,9 @@ class Registers:
         await asyncio.sleep(delay_s * (0.5 + self._cluster.env.random()))
 
 
-def _accept_head(
-    register: Register,
-    basis: int,
-    ballot: bytes,
-    *,
-    new: NewRecord,
-    body: bytes,
-    lone: bool = False,
-    settles: bool = False,
-) -> bytes:
-    """Encode the header of an accept request."""
-    summary_bytes = len(new.summary)
-    return wire.encode(
-        wire.Accept(
-            register.range_id,
-            register.name,
-            ballot,
-            new.flags | (wire.GONE if new.record == NIL else 0),
-            new.size,
-            new.expires_s,
-            wire.digest_of(body),
-            summary_bytes,
-            len(body) - summary_bytes - len(new.inline),
-            basis=basis,
-            stamp=new.stamp,
-            alone=lone and bool(new.inline),
-            settles=settles,
-        )
-    )
-
-
 def _any_granted(replies: Replies) -> bool:
     """Treat one replica as a majority. This is a deliberate bug (mutant) for tests."""
     return any(frame.status == wire.OK for frame in replies.values())
-
-
-def same(current: Stored) -> NewRecord:
-    """Return a NewRecord that stores the current value again."""
-    return NewRecord(
-        current.record,
-        current.summary,
-        current.inline,
-        current.flags,
-        current.size,
-        current.expires_s,
-    )
-
-
-def _check_size(new: NewRecord, body: bytes) -> None:
-    """Raise Refused("RecordTooLarge") if the record exceeds the replicas' limits."""
-    if len(new.summary) > wire.SUMMARY_BYTES_MAX or len(body) > RECORD_BYTES_MAX:
-        raise Refused(
-            "RecordTooLarge", "the metadata of this object and its older versions is too large"
-        )
 
 
 def _keep_current(current: Stored) -> None:
@@ -688,27 +591,3 @@ def _raise_if_hopeless(outcome: Blocked, attempt: _Attempt, waited_s: float, *, 
     hopeless = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
     if hopeless or waited_s > limits.MUTATION_DEADLINE_S:
         raise Unavailable("NoMajority", "no majority of the index replicas is responding")
-
-
-def envelope_of(value: QuorumValue) -> Envelope:
-    """Decode the envelope (lineage and record) of a quorum value."""
-    start = value.held.summary_bytes
-    envelope = envelopes.unseal(value.body[start : start + value.held.meta_bytes])
-    return envelopes.raised(envelope, value.floor) if value.floor else envelope
-
-
-def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
-    """Convert a quorum value and its envelope to a Stored record."""
-    state = value.held
-    if state.ballot == ZERO:
-        return ABSENT
-    end = state.summary_bytes + state.meta_bytes
-    return Stored(
-        state.ballot,
-        state.flags,
-        bytes(envelope.record),
-        bytes(value.body[end:]),
-        bytes(value.body[: state.summary_bytes]),
-        state.size,
-        state.expires_s,
-    )

@@ -21,16 +21,18 @@ from pathlib import Path
 
 import msgspec
 
+from blockd.agent.exports_file import Served, read_served
+from blockd.agent.read_only import ReadOnly
 from blockd.agent.relay import Relay
 from blockd.agent.spool import Spool, SpooledDisk, resume, spool_root
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import ExportInfo, ExportRow
 from blockd.nbd.export import Export, secret_of
 from blockd.nbd.server import NbdServer
-from core.checksummed_json import with_sum, without_sum
+from core.checksummed_json import with_sum
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably
-from volume.contract import Disk, Overtaken, Taken, Told, VolumeInfo, Volumes
+from volume.contract import Disk, Overtaken, VolumeInfo, Volumes
 
 log = logging.getLogger("ringstack.block")
 
@@ -45,17 +47,6 @@ LOOK_CHECKS = (
 )
 TRIES = 5  # Attempts to attach while other attach requests compete.
 HOLD_S = 10.0  # Maximum time that writes are held for an operation across several nodes.
-
-
-class Served(msgspec.Struct):
-    """The contents of the exports file.
-
-    `owners` maps each volume ID to the owner name of this node's attachment.
-    """
-
-    exports: list[OpenCall] = []
-    relays: list[RelayCall] = []
-    owners: dict[str, str] = {}
 
 
 @dataclass(slots=True)
@@ -229,7 +220,7 @@ class Host:
             raise
 
     async def _export(self, call: OpenCall, shared: Disk) -> Export:
-        disk: Disk = _ReadOnly(shared) if call.read_only else shared
+        disk: Disk = ReadOnly(shared) if call.read_only else shared
         info = await self._volumes.describe(call.volume_id)
         export = Export(
             call.name,
@@ -540,29 +531,6 @@ class Host:
         self._calls, self._relay_calls, self._owners = calls, relays, owners
 
 
-def read_served(path: Path) -> Served:
-    """Read the exports file, correcting a single flipped bit.
-
-    A file with worse damage is renamed and treated as empty, so that new exports can still be
-    served.
-    """
-    try:
-        return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=Served)
-    except FileNotFoundError:
-        return Served()
-    except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
-        aside = path.with_suffix(".damaged")
-        path.replace(aside)
-        log.error(
-            "%s cannot be read (%s) and was renamed to %s: its volumes are not exported until "
-            "they are attached again",
-            path,
-            error,
-            aside.name,
-        )
-        return Served()
-
-
 def is_same(call: OpenCall, other: OpenCall) -> bool:
     """Return True if two calls differ only in `limits` and `after`."""
     return call == msgspec.structs.replace(other, limits=call.limits, after=call.after)
@@ -598,43 +566,3 @@ def check_name(name: str) -> None:
     """Raise Refused unless the export name is safe as a socket file name."""
     if not 0 < len(name) <= NAME_MAX or not NAME_CHARACTERS.issuperset(name):
         raise Refused("BadName", "an export name must consist of 1 to 64 letters, digits, - and _")
-
-
-class _ReadOnly:
-    """A read-only wrapper for a disk that other clients may write."""
-
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
-        self.read_only = True
-        self.read = disk.read
-        self.is_hole = disk.is_hole
-        self.extents = disk.extents
-        self.changed = disk.changed
-        self.check = disk.check
-        self.flush = disk.flush
-        self.flushed = disk.flushed
-        self.close = disk.close
-
-    @property
-    def size(self) -> int:
-        """The size in bytes."""
-        return self._disk.size
-
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
-        """Decline the write."""
-        del offset, data, on_done
-        return Taken.NO
-
-    async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
-        del offset, data, durable
-        raise Refused("ReadOnly", "the export is read-only")
-
-    async def zero(
-        self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
-    ) -> None:
-        del offset, length, durable, allocate
-        raise Refused("ReadOnly", "the export is read-only")
-
-    async def resize(self, size: int) -> None:
-        del size
-        raise Refused("ReadOnly", "the export is read-only")

@@ -15,14 +15,12 @@ import contextlib
 import fcntl
 import logging
 import os
-import shutil
 import signal
 import socket
 import sys
 import time
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import Coroutine
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
@@ -31,266 +29,23 @@ from cli.listener import listener_at
 from cli.ownership import hand_over
 from cli.supervisor import hang_detection
 from cli.supervisor.backoff import after_exit
+from cli.supervisor.daemon import Daemon, DaemonSpec
 from core.auth.identity_address import locate_identity_service
 from core.errors import Conflict
 from core.installation import Installation
 from core.observability import log as logs
 from core.real import write_durably
 from core.reserved_space import Ballast
-from core.runtime.daemon_state import STOPPED, WAITING, DaemonState
-from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
+from core.runtime.daemon_state import STOPPED
+from core.runtime.parent_death import exit_with_parent
 from ring.local import objectd_names
 from ring.store import RingStore
 
 log = logging.getLogger("ringstack.supervisor")
-
-READY_TIMEOUT_S = 60.0
 ROOM_S = 2.0
 BACKLOG = 1024
-STOP_TIMEOUT_S = 15.0
-CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
-LOG_BYTES_MAX = 32 * 1024 * 1024
 LOG_CHECK_S = 30.0
 FOLLOW_S = 1.0
-THRIFT = {  # glibc allocator settings that minimize memory use. See mallopt(3).
-    "MALLOC_ARENA_MAX": "1",
-    "MALLOC_TRIM_THRESHOLD_": "1000000",
-    "MALLOC_MMAP_THRESHOLD_": "262144",
-}
-# Allocator settings for daemons that move data. `core.runtime.malloc_tuning` releases their memory.
-PLENTY = {
-    # One arena lets reader threads reuse memory that the event loop has freed.
-    "MALLOC_ARENA_MAX": "1",
-    "MALLOC_TRIM_THRESHOLD_": "33554432",
-    "MALLOC_MMAP_THRESHOLD_": "16777216",
-}
-
-
-class DaemonSpec(NamedTuple):
-    """Specification of one supervised daemon.
-
-    Attributes:
-        name: The daemon's name.
-        order: Daemons with a lower order start first and stop last.
-        arguments: The module and its arguments.
-        listens: The shared listening socket to inherit: "object", "api" or "".
-        late: If True, the daemon starts after the others are ready, and startup does not wait for
-            it.
-        cleanup: The module and arguments to run after the final stop.
-        thrifty: If True, the daemon returns freed memory immediately, which is too slow for daemons
-            that move data.
-        outlasts: The stop order among daemons of the same order.
-        recovers: If True, log recovery may take any time and does not block startup.
-    """
-
-    name: str
-    order: int
-    arguments: tuple[str, ...]
-    listens: str = ""
-    late: bool = False
-    cleanup: tuple[str, ...] = ()
-    thrifty: bool = False
-    outlasts: int = (
-        # Stops after same-order daemons with a lower value, which send it their final counters.
-        0
-    )
-    recovers: bool = False
-
-
-class Daemon:
-    """One supervised process."""
-
-    def __init__(self, spec: DaemonSpec, installation: Installation) -> None:
-        self.spec = spec
-        self.state = DaemonState(spec.name, 0, {}, 0, ready=False, module=spec.arguments[0])
-        self._installation = installation
-        self._process: asyncio.subprocess.Process | None = None
-        self.stopping = False
-        self.listener: socket.socket | None = None
-        self._alive_fd = -1
-        self._has_spoken = True  # True if a heartbeat arrived since the last check.
-        self._silent_s = 0.0
-        self._shown = (False, False, False, "")  # The fields of `state` that were last written.
-        self._reporting: asyncio.Task[None] | None = None
-
-    async def start(self, timeout_s: float = READY_TIMEOUT_S) -> bool:
-        """Start the daemon and wait for its ready report.
-
-        Return False if the start failed. A daemon that is still recovering a long log counts as
-        started. The report pipe stays open after the timeout, because a slow daemon would exit if
-        its report had no reader.
-        """
-        reader, writer = os.pipe()
-        alive = self._listen_for_life()
-        inherited = [writer, alive, *([] if self.listener is None else [self.listener.fileno()])]
-        with self._log_path().open("ab") as sink:
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                *self.spec.arguments,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=sink,
-                stderr=sink,
-                env={
-                    **os.environ,
-                    "RINGSTACK_READY_FD": str(writer),
-                    ALIVE_FD: str(alive),
-                    LISTEN_FD: "" if self.listener is None else str(self.listener.fileno()),
-                    PARENT: str(os.getpid()),
-                    **(THRIFT if self.spec.thrifty else PLENTY),
-                },
-                pass_fds=inherited,
-            )
-        os.close(writer)
-        os.close(alive)
-        self.state.pid = self._process.pid
-        self.state.ready, self.state.starting = False, True
-        self.state.waiting_for = ""
-        reported = asyncio.Event()
-        self._reporting = asyncio.create_task(self._read_reports(reader, reported))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await reported.wait()
-        if reported.is_set():
-            return self.state.ready or bool(self.state.waiting_for)
-        doing = (
-            "is replaying its log or waiting for its disk" if self.spec.recovers else "is not ready"
-        )
-        log.warning("%s is still starting: it %s", self.spec.name, doing)
-        return self.spec.recovers
-
-    async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
-        """Apply the daemon's start-up reports. Set `reported` when it serves, waits or exits."""
-        try:
-            async for line in read_lines(reader):
-                if line.startswith(WAITING):
-                    self.state.waiting_for = line.removeprefix(WAITING).decode().strip()
-                    log.warning("%s is waiting for %s", self.spec.name, self.state.waiting_for)
-                    reported.set()
-                    continue
-                ports = msgspec.json.decode(line, type=dict[str, int])
-                self.state.served = ports.pop("served", 0)
-                self.state.refused = ports.pop("refused", 0)
-                self.state.ports = ports
-                self.state.ready, self.state.waiting_for = True, ""
-        finally:
-            self.state.starting = False
-            reported.set()
-
-    def _listen_for_life(self) -> int:
-        """Create the heartbeat pipe and return the write end for the new process."""
-        self._stop_listening()
-        self._alive_fd, alive = os.pipe()
-        asyncio.get_running_loop().add_reader(self._alive_fd, self._on_heartbeat)
-        self._has_spoken, self._silent_s = True, 0.0
-        return alive
-
-    def _on_heartbeat(self) -> None:
-        self._has_spoken = True
-        # End of file means that the process has exited.
-        if not os.read(self._alive_fd, 4096):
-            self._stop_listening()
-
-    def _stop_listening(self) -> None:
-        if self._alive_fd >= 0:
-            asyncio.get_running_loop().remove_reader(self._alive_fd)
-            os.close(self._alive_fd)
-            self._alive_fd = -1
-
-    def look(self, passed_s: float) -> bool:
-        """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
-
-        Only `passed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
-
-        Returns:
-            True if the state that `status` shows has changed.
-        """
-        spoke, self._has_spoken = self._has_spoken, self._alive_fd < 0
-        self._silent_s = 0.0 if spoke else self._silent_s + passed_s
-        self.state.silent = self.state.ready and self._silent_s >= hang_detection.SILENT_S
-        if self._silent_s >= hang_detection.SILENT_S:
-            self._kill_if_hung()
-        state, previous = self.state, self._shown
-        self._shown = (state.ready, state.starting, state.silent, state.waiting_for)
-        return previous != self._shown
-
-    def _kill_if_hung(self) -> None:
-        process = self._process
-        if process is None or process.returncode is not None:
-            return
-        if hang_detection.is_hung(self._silent_s, thread_states(process.pid)):
-            log.error("%s is unresponsive; restarting it", self.spec.name)
-            process.kill()
-
-    def _log_path(self) -> Path:
-        return self._installation.logs / f"{self.spec.name}.log"
-
-    async def wait(self) -> int:
-        """Wait for the process to exit and return its exit status."""
-        assert self._process is not None
-        return await self._process.wait()
-
-    async def stop(self) -> None:
-        """Send SIGTERM, and SIGKILL after `STOP_TIMEOUT_S` seconds."""
-        self.stopping = True
-        if self._process is None or self._process.returncode is not None:
-            return
-        self._process.send_signal(signal.SIGCONT)
-        self._process.terminate()
-        try:
-            async with asyncio.timeout(STOP_TIMEOUT_S):
-                await self._process.wait()
-        except TimeoutError:
-            log.error("%s did not stop and was killed", self.spec.name)
-            self._process.kill()
-            await self._process.wait()
-
-    async def clean_up(self) -> None:
-        """Run the cleanup command, which removes the state kept across daemon restarts."""
-        if not self.spec.cleanup:
-            return
-        with self._log_path().open("ab") as sink:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", *self.spec.cleanup, stdout=sink, stderr=sink
-            )
-        try:
-            async with asyncio.timeout(CLEANUP_TIMEOUT_S):
-                await process.wait()
-        except TimeoutError:
-            log.error("cleanup of %s timed out", self.spec.name)
-            process.kill()
-
-    def trim_log(self) -> None:
-        """Rotate the log if it exceeds `LOG_BYTES_MAX`, keeping one old file."""
-        path = self._log_path()
-        with contextlib.suppress(OSError):  # If the disk is full, retry at the next check.
-            if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
-                shutil.copyfile(path, path.with_suffix(".log.1"))
-                # The daemon writes in append mode, so it continues at the new end.
-                os.truncate(path, 0)
-
-
-def thread_states(pid: int) -> str:
-    """Return the proc(5) state letter of each thread of a process."""
-    states = ""
-    for stat in Path(f"/proc/{pid}/task").glob("*/stat"):
-        with contextlib.suppress(OSError):
-            states += stat.read_text().rpartition(") ")[2][:1]
-    return states
-
-
-async def read_lines(fd: int) -> AsyncIterator[bytes]:
-    """Yield the lines written to a pipe, and close the pipe at its end."""
-    loop = asyncio.get_running_loop()
-    stream = asyncio.StreamReader()
-    transport, _ = await loop.connect_read_pipe(
-        lambda: asyncio.StreamReaderProtocol(stream), os.fdopen(fd, "rb", 0)
-    )
-    try:
-        async for line in stream:
-            yield line
-    finally:
-        transport.close()
 
 
 class Supervisor:

@@ -287,7 +287,7 @@ def block(
     from bench import block as blocks
     from bench import ceilings, report
     from bench import peer_rbd as ceph
-    from cli.services import volume
+    from cli.services import volume, volume_attachment
 
     blocks.check_tools()
     if peer_rbd:
@@ -302,7 +302,9 @@ def block(
         attachment = volume.connect(installation, name, read_only=False, snapshot=None, at=None)
         stack.callback(volume.forget, installation, attachment)
         supervisor = installation.supervisor_pid()
-        servers = [blocks.Server("ringstack", volume.uri_of(attachment), [supervisor or 0])]
+        servers = [
+            blocks.Server("ringstack", volume_attachment.uri_of(attachment), [supervisor or 0])
+        ]
         servers += stack.enter_context(blocks.floors(root, size << 30))
         servers += [peer_server(text) for text in peer]
         if peer_rbd:

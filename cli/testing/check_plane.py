@@ -26,8 +26,8 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
 from cli.testing.check_cloud import compared
+from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
-from core.real import FAULTS_FILE, FaultConfig
 from core.runtime.parent_death import PARENT
 from core.sql.database import Database
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis

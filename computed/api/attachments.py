@@ -13,6 +13,7 @@ from computed.access import get_authorized_server
 from computed.api import listing
 from computed.api.paths import both
 from computed.api.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
+from computed.create import block_device_mappings, nic_request
 from computed.create import request as create_request
 from computed.db import servers
 from computed.db.servers import ActionStart
@@ -203,7 +204,7 @@ class VolumeAttachments:
             used_devices = {"vda"}
         # Validate the requested device name but ignore it, as other virtio drivers do, because
         # guests name their own disks.
-        create_request.device_of(fields.get("device"))
+        block_device_mappings.device_of(fields.get("device"))
         disk = create_request.disk_row(
             self._service,
             "volume",
@@ -339,7 +340,7 @@ class Interfaces:
     async def _wanted(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
         if fields.get("port_id"):
             try:
-                return await create_request.port_row(
+                return await nic_request.port_row(
                     db, self._service, call, fields["port_id"], row["project_id"]
                 )
             except Fault as fault:
@@ -349,7 +350,7 @@ class Interfaces:
         requested_networks = [{"uuid": fields["net_id"]}] if fields.get("net_id") else None
         if requested_networks and fields.get("fixed_ips"):
             requested_networks[0]["fixed_ip"] = fields["fixed_ips"][0]["ip_address"]
-        resolved = await create_request.nics_of(
+        resolved = await nic_request.nics_of(
             db,
             self._service,
             call,

@@ -10,9 +10,10 @@ from computed.api.aggregates import Aggregates, ServerGroups
 from computed.api.attachments import Interfaces, VolumeAttachments
 from computed.api.events import Events
 from computed.api.flavors import Flavors
+from computed.api.image_proxy import ImageProxy
 from computed.api.instance_actions import Consoles, Facts, InstanceActions, Migrations
 from computed.api.keypairs import Keypairs
-from computed.api.proxies import ImageProxy, NetworkProxy
+from computed.api.network_proxy import NetworkProxy
 from computed.api.quotas_usage import Limits, Quotas, Usage
 from computed.api.server_actions import ServerActions
 from computed.api.server_metadata import Metadata, Password, Tags

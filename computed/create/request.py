@@ -8,25 +8,23 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
-from computed.access import is_admin
 from computed.api.schemas import UUID, as_bool
-from computed.api.server_schemas import MAPPING_2
 from computed.create import local_disks
+from computed.create.block_device_mappings import device_of, mappings_in, mappings_of
 from computed.db import flavors
 from computed.guest import image_properties
 from computed.service import Service
 from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request, conflict
-from core.errors import Conflict, NotFound, Refused
+from core.api.fault import Fault, bad_request
+from core.errors import NotFound, Refused
 from core.image_attributes import new_image, properties_of
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged.image_api import Image
-from networkd.port_api import Network
 
 GIB = 1 << 30
 LETTERS = "abcdefghijklmnopqrstuvwxy"  # sdz is reserved for the config drive
@@ -46,16 +44,6 @@ SOURCES = {
 OF_DISKS = frozenset({"block_device_mapping", "bdm_v2", "root_device_name"})
 # Properties in which a volume records its source image; also not copied.
 OF_VOLUMES = frozenset({"image_id", "image_name"})
-
-
-class Nics(NamedTuple):
-    """Interface rows that are not yet assigned to a server.
-
-    `allocate` is True if a network must be auto-allocated for the project.
-    """
-
-    rows: list[Row]
-    allocate: bool = False
 
 
 async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
@@ -289,110 +277,6 @@ def _usable_mb(disk: Row) -> int:
     return int(disk["filesystem"]["size_mb"] or disk["size_gb"] * 1024)
 
 
-class Defined(msgspec.Struct, frozen=True):
-    """The relevant fields of a block device mapping in an image's properties.
-
-    The values are untrusted.
-    """
-
-    snapshot_id: str | None = None
-    boot_index: int | None = None
-    volume_size: int | None = None
-    delete_on_termination: bool = False
-    device_name: str | None = None
-    device_type: str | None = None
-    disk_bus: str | None = None
-    volume_type: str | None = None
-    tag: str | None = None
-    no_device: bool | None = None
-
-
-def mappings_in(image: Image | None) -> list[Row]:
-    """Return the block device mappings in an image's properties.
-
-    An image of a volume-backed server contains nothing else. This function is pure.
-
-    Raises:
-        Fault: 400 if the mappings are malformed.
-    """
-    encoded = "" if image is None else image.properties.get("block_device_mapping", "")
-    try:
-        definitions = (
-            msgspec.json.decode(encoded, type=list[Defined], strict=False) if encoded else []
-        )
-    except msgspec.MsgspecError as error:
-        raise bad_request(
-            f"Block Device Mapping is Invalid: in the image's mapping: {error}"
-        ) from None
-    mappings = [
-        {
-            **msgspec.structs.asdict(definition),
-            "uuid": definition.snapshot_id,
-            "source_type": "snapshot",
-        }
-        for definition in definitions
-        if definition.snapshot_id and not definition.no_device
-    ]
-    for mapping in mappings:  # Apply the same schema as to a request's mappings.
-        try:
-            MAPPING_2({name: value for name, value in mapping.items() if value is not None}, "it")
-        except Fault as fault:
-            text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
-            raise bad_request(text) from None
-    return mappings
-
-
-def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
-    """Return the request's and the image's block device mappings in the v2 format.
-
-    The image's mappings come last. As in Nova, the request wins if both name the same device.
-
-    Raises:
-        Fault: 400 if a mapping is invalid.
-    """
-    old, new = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
-    defined = mappings_in(image)
-    if any(mapping.get("boot_index") == 0 for mapping in defined):
-        # Clients also send a mapping for the image itself. Boot from the image's own mapping
-        # instead.
-        new = [
-            mapping
-            for mapping in new or ()
-            if mapping.get("source_type") != "image" or mapping.get("boot_index") != 0
-        ]
-    if old and new:
-        raise bad_request(
-            "Using different block_device_mapping syntaxes is not allowed in the same request."
-        )
-    requested: list[Row] = []
-    for entry in old or ():
-        source = "snapshot" if entry.get("snapshot_id") else "volume"
-        requested.append(
-            {
-                "source_type": source,
-                "destination_type": "volume",
-                "uuid": entry.get("snapshot_id") or entry.get("volume_id"),
-                "volume_size": entry.get("volume_size"),
-                "delete_on_termination": entry.get("delete_on_termination", False),
-                "device_name": entry.get("device_name"),
-                "boot_index": 0 if not requested and not fields.get("imageRef") else -1,
-            }
-        )
-    for entry in new or ():
-        if call.microversion < (2, 42) and "tag" in entry and call.microversion != (2, 32):
-            raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
-        if call.microversion < (2, 67) and "volume_type" in entry:
-            raise bad_request(
-                "Additional properties are not allowed ('volume_type' was unexpected)"
-            )
-        if not entry.get("no_device"):
-            requested.append(entry)
-    named_ones = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
-    return requested + [
-        mapping for mapping in defined if device_of(mapping.get("device_name")) not in named_ones
-    ]
-
-
 async def disks_of(
     db: Connection,
     service: Service,
@@ -473,14 +357,6 @@ def free_device(used_names: set[str], bus: str = "virtio") -> str:
         "The maximum allowed number of disk devices to attach to a single instance has been "
         "exceeded.",
     )
-
-
-def device_of(device_path: Any) -> str:
-    """Return a device name without `/dev/`, or raise Fault 400 if it is invalid."""
-    name = str(device_path or "").removeprefix("/dev/")
-    if name and not re.fullmatch(r"[a-z]{1,8}[a-z0-9]{0,8}", name):
-        raise bad_request(f"The supplied device path ({str(device_path)[:80]}) is invalid.")
-    return name
 
 
 async def _mapped(
@@ -612,190 +488,6 @@ async def _volume(
         raise bad_request(f"Block Device {volume_id} is not bootable.")
     columns["size_gb"] = volume.size_gb
     return disk_row(service, "volume", volume_id, volume_id=volume_id, **columns)
-
-
-def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
-    """Return a new interface row in which `columns` override the defaults."""
-    return {
-        "id": service.new_id(),
-        "port_id": None,
-        "network_id": network_id,
-        "network_name": "",
-        "mac": "",
-        "mtu": 0,
-        "asked": {},
-        "addresses": [],
-        "tag": None,
-        "made": True,
-        "plugged": False,
-        "position": 0,
-        "created_us": service.now_us(),
-        **columns,
-    }
-
-
-async def nics_of(
-    db: Connection,
-    service: Service,
-    call: ApiRequest,
-    fields: Row,
-    group_names: list[str],
-    *,
-    project_id: str,
-) -> Nics:
-    """Return the requested interfaces for a server in the given project.
-
-    Raises:
-        Fault: 400 for invalid input, 403 for a forbidden network, or 409 for an ambiguous network
-            or a port in use.
-    """
-    requested = fields.get("networks")
-    if requested == "none":
-        return Nics([])
-    if isinstance(requested, str) and requested != "auto":
-        raise bad_request("Invalid input for field 'networks'")
-    if not isinstance(requested, list) or not requested:
-        if requested == [] and call.microversion >= (2, 37):
-            return Nics([])
-        candidates = await service.networks.networks(db, call)
-        if len(candidates) > 1:
-            raise conflict(
-                "Multiple possible networks found, use a Network ID to be more specific."
-            )
-        rows_ = [
-            nic_row(service, network.id, network_name=network.name, mtu=network.mtu)
-            for network in candidates
-        ]
-        if not rows_ and requested == "auto":
-            return Nics([], allocate=True)
-    else:
-        rows_ = await _requested_nics(db, service, call, requested, project_id)
-    group_ids: list[str] = []
-    new_port_rows = [row for row in rows_ if row["made"]]
-    if new_port_rows and group_names != ["default"]:
-        try:
-            group_ids = await service.networks.group_ids(db, call, group_names)
-        except (NotFound, Conflict) as error:
-            raise bad_request(error.message) from None
-    for position, row in enumerate(rows_):
-        row["position"] = position
-        if row["made"]:
-            maker = "" if is_admin(call) else call.identity.user_id
-            row["asked"] = {**row["asked"], "group_ids": group_ids, "user_id": maker}
-    return Nics(rows_)
-
-
-async def _requested_nics(
-    db: Connection, service: Service, call: ApiRequest, requested: list[Row], project_id: str
-) -> list[Row]:
-    networks = await _networks(
-        db, service, call, [str(entry["uuid"]) for entry in requested if entry.get("uuid")]
-    )
-    nic_rows: list[Row] = []
-    for entry in requested:
-        if (
-            entry.get("tag") is not None
-            and call.microversion < (2, 42)
-            and call.microversion != (2, 32)
-        ):
-            raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
-        port_id = entry.get("port")
-        if port_id:
-            tag = entry.get("tag")
-            nic_rows.append(await port_row(db, service, call, str(port_id), project_id, tag=tag))
-            continue
-        if not entry.get("uuid"):
-            raise bad_request("Bad network format: missing 'uuid'")
-        network = networks[str(entry["uuid"])]
-        port_request = {"address": entry["fixed_ip"]} if entry.get("fixed_ip") else {}
-        network_columns = {"network_name": network.name, "mtu": network.mtu}
-        nic_rows.append(
-            nic_row(
-                service, network.id, **network_columns, asked=port_request, tag=entry.get("tag")
-            )
-        )
-    ports = [row["port_id"] for row in nic_rows if row["port_id"]]
-    if len(set(ports)) != len(ports):
-        raise bad_request("A port is specified more than once.")
-    return nic_rows
-
-
-async def _networks(
-    db: Connection, service: Service, call: ApiRequest, ids: list[str]
-) -> dict[str, Network]:
-    for network_id in ids:
-        if not UUID.fullmatch(network_id):
-            raise bad_request(
-                f"Bad networks format: network uuid is not in proper format ({network_id[:80]})"
-            )
-    if not ids:
-        return {}
-    visible_networks = await service.networks.networks(db, call, ids)
-    by_id = {network.id: network for network in visible_networks}
-    for network_id in ids:
-        if network_id not in by_id:
-            raise bad_request(f"Network {network_id} could not be found.")
-        if by_id[network_id].external and not call.is_allowed("network:attach_external_network"):
-            raise Fault(
-                403, f"It is not allowed to create an interface on external network {network_id}"
-            )
-        if not by_id[network_id].subnet_ids:
-            raise bad_request(
-                f"Network {network_id} requires a subnet in order to boot instances on."
-            )
-    return by_id
-
-
-async def port_row(
-    db: Connection,
-    service: Service,
-    call: ApiRequest,
-    port_id: str,
-    project_id: str,
-    *,
-    tag: str | None = None,
-) -> Row:
-    """Return the interface row for an existing port of the server's project.
-
-    Visibility is not enough, because a network's owner sees all its ports and an administrator sees
-    every project's ports.
-
-    Raises:
-        Fault: 400 if the port is missing or unusable, or 409 if it is in use.
-    """
-    try:
-        port = await service.networks.port(db, call, port_id)
-    except NotFound:
-        raise bad_request(f"Port id {port_id[:80]} could not be found.") from None
-    if port.project_id != project_id:
-        raise bad_request(f"Port {port_id} not usable for instance.")
-    if port.device_id and not service.env.mutant_enabled("port-not-asked"):
-        raise conflict(f"Port {port_id} is still in use.")
-    if not port.addresses:
-        raise bad_request(f"Port {port_id} requires a FixedIP in order to be used.")
-    network = await service.networks.network(db, port.network_id)
-    columns = {
-        "network_name": network.name,
-        "mtu": network.mtu,
-        "port_id": port.id,
-        "mac": port.mac,
-    }
-    return nic_row(service, port.network_id, **columns, made=False, tag=tag)
-
-
-async def default_network(service: Service, call: ApiRequest) -> str:
-    """Return the ID of the project's auto-allocated network, creating it if needed.
-
-    Raises:
-        Fault: 400 if the network cannot be allocated.
-    """
-    path = f"/network/v2.0/auto-allocated-topology/{call.identity.project_id}"
-    status, body = await service.apps.ask(call, "GET", path)
-    if status != 200:
-        raise bad_request(
-            f"Unable to automatically allocate a network for project {call.identity.project_id}"
-        )
-    return str(body["auto_allocated_topology"]["id"])
 
 
 def canonical(address: str | None) -> str | None:

@@ -13,8 +13,9 @@ import sqlalchemy as sa
 from computed import states
 from computed.api.schemas import as_bool
 from computed.contract import ABSENT, STOPPED
+from computed.create import nic_request
 from computed.create import request as create_request
-from computed.create.request import Nics
+from computed.create.nic_request import Nics
 from computed.db import claims, flavors, hosts, quotas, servers
 from computed.jobs import devices
 from computed.jobs.server_job import fault_of
@@ -139,8 +140,8 @@ async def resolve_request(
     async with service.database.read() as db:
         resolved = await _resolve_references(db, service, call, fields, hints)
     if resolved.nics.allocate:
-        network_id = await create_request.default_network(service, call)
-        resolved = resolved._replace(nics=Nics([create_request.nic_row(service, network_id)]))
+        network_id = await nic_request.default_network(service, call)
+        resolved = resolved._replace(nics=Nics([nic_request.nic_row(service, network_id)]))
     return resolved
 
 
@@ -168,7 +169,7 @@ async def _resolve_references(
     if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
-    nics = await create_request.nics_of(db, service, call, fields, groups, project_id=project_id)
+    nics = await nic_request.nics_of(db, service, call, fields, groups, project_id=project_id)
     if most > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
     if most > 1 and any(row["port_id"] or row["asked"].get("address") for row in nics.rows):

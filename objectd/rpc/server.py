@@ -13,19 +13,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import NamedTuple
 
 import msgspec
 
 from core.ballot import ZERO, clock_of, config_of, pack_ballot, stage_of
 from core.env import Buffer, Env
 from core.errors import Corrupt
-from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ReplySink, ServerConnection
 from core.rpc.mtls import Trust
 from objectd import wire
-from objectd.device import FULL_RESERVE_BYTES, Device
+from objectd.device import Device
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW
 from objectd.index.listing import Pager
@@ -34,34 +32,30 @@ from objectd.index.rows import RegisterRow
 from objectd.log import record as records
 from objectd.placement import Placement
 from objectd.rpc import inventory
+from objectd.rpc.admission import (
+    cannot_answer,
+    harmless,
+    reserve_bytes,
+)
 from objectd.rpc.blobs import BlobCalls, status_of
 from objectd.rpc.reclaim import ReclaimCalls
+from objectd.rpc.register_replies import (
+    RangeFence,
+    encode_replica_state,
+    range_fence_of,
+    reply_verified,
+)
 from objectd.rpc.ring import RingCalls
 from objectd.rpc.sweep import SweepCalls
 
 log = logging.getLogger("ringstack.objectd")
 
-SMALL_RECORD_BYTES = 512
-CHANGED_RECORD_BYTES = 4096
-CHANGE_RESERVE_BYTES = 4 * MIB  # Space that small updates must leave free for deletions.
 
 # Flags that a record may have on the wire.
 FLAGS = wire.LIVE | wire.GONE | wire.NAMES | wire.HIDDEN
 
-# Operations that do not require the index to contain every accepted record.
-_BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_STRETCHES, wire.PLACE_BLOB})
-
-# Operations by which a device takes part in a decision.
-_VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.NAMING})
 
 Operation = Callable[[Device, ServerConnection, Frame], None]
-
-
-class RangeFence(NamedTuple):
-    """A range's floor (empty if none) and the device's generation when a row was read."""
-
-    floor: bytes
-    generation: int
 
 
 class ObjectServer:
@@ -137,7 +131,7 @@ class ObjectServer:
                 return
             assert operation is not None
             device = self.devices.get(call.device)
-            if device is None or _cannot_answer(device, call):
+            if device is None or cannot_answer(device, call):
                 connection.reply(call, wire.FAILED)
                 return
             self._perform(operation, device, connection, call)
@@ -354,7 +348,7 @@ class ObjectServer:
         else:
             blocking = device.acceptor.accept_blocker(key, message.ballot, stored_ballot)
         floor = device.reclaim.floor(message.range_id)
-        if blocking is None and message.ballot <= floor and not _harmless(message, floor):
+        if blocking is None and message.ballot <= floor and not harmless(message, floor):
             blocking = floor
         if blocking is not None:
             connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
@@ -365,7 +359,7 @@ class ObjectServer:
             return
         size = len(call.body)
         is_living = bool(message.flags & wire.LIVE)
-        if is_living and not device.has_space_for(size, _reserve_bytes(message, size, row)):
+        if is_living and not device.has_space_for(size, reserve_bytes(message, size, row)):
             connection.reply(call, wire.FULL)
             return
         if not message.chosen:
@@ -453,7 +447,7 @@ class ObjectServer:
         except (OSError, Corrupt):
             data = None
         if data is not None:
-            _reply_verified(device, connection, call, row, want=want, told=told, data=data)
+            reply_verified(device, connection, call, row, want=want, told=told, data=data)
             return
         self._spawn(self._reply_read(device, connection, call, row, want=want, told=told))
 
@@ -473,7 +467,7 @@ class ObjectServer:
             log.error("a register cannot be read from %s: %s", device.identity.name, error)
             connection.reply(call, wire.FAILED)
             return
-        _reply_verified(device, connection, call, row, want=want, told=told, data=data)
+        reply_verified(device, connection, call, row, want=want, told=told, data=data)
 
     def _fence(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_fence(call.head)
@@ -675,49 +669,6 @@ class _Together:
             self._connection.reply(call, *self._answer)
 
 
-def _reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
-    """Return the free space that a record must leave on the disk.
-
-    Deletions may use the last free space, and updates may use more than additions. For example,
-    deleting a volume starts with a state update. Object versions are also removed by an update,
-    which shrinks the record.
-
-    A record that one replica accepted just before the others filled up must not block reads of that
-    name.
-    """
-    is_less = old is not None and (message.size < old.size or size < old.total_body_bytes)
-    if message.settles or is_less or (old is not None and size <= CHANGED_RECORD_BYTES):
-        return CHANGE_RESERVE_BYTES
-    return FULL_RESERVE_BYTES if size > SMALL_RECORD_BYTES else FULL_RESERVE_BYTES // 2
-
-
-def _cannot_answer(device: Device, call: Frame) -> bool:
-    """Return True if the reply would depend on state the device may have lost."""
-    if device.behind:
-        return call.operation not in _BLOB_READS
-    if not device.state.doubt:
-        return False
-    return call.operation in _VOTES or _is_counted(call)
-
-
-def _is_counted(call: Frame) -> bool:
-    """Return True if a read counts as a replica's vote.
-
-    Calls that only compare replicas use ANY_CONFIG and do not count.
-    """
-    if call.operation == wire.READ:
-        return wire.decode_read(call.head).config != wire.ANY_CONFIG
-    if call.operation == wire.LIST:
-        return wire.decode_list(call.head).config != wire.ANY_CONFIG
-    if call.operation == wire.RANGES:
-        return wire.decode_ranges_call(call.head).counted
-    if call.operation == wire.STATS:
-        return any(
-            config != wire.ANY_CONFIG for config in wire.decode_stats_call(call.head).configs
-        )
-    return False
-
-
 _HELD_NOTHING = wire.encode(wire.ReplicaState())
 _NOTHING_TOLD = RangeFence(b"", 0)
 _ABSENT = (ZERO, 0, 0, 0, b"", 0, 0, 0)
@@ -741,59 +692,6 @@ def _reply_page(
     if message.digest_only or message.known == wire.digest_of_page(page):
         page = wire.without_rows(page)
     connection.reply(call, wire.OK, b"", page)
-
-
-def range_fence_of(device: Device, range_id: bytes) -> RangeFence:
-    """Return the range floor and device generation to include in a register reply."""
-    floor = device.reclaim.floor(range_id)
-    return RangeFence(b"" if floor == ZERO else floor, device.generation.number)
-
-
-def encode_replica_state(row: RegisterRow, fence: RangeFence) -> bytes:
-    """Encode the reply head that describes a stored register."""
-    return wire.encode(
-        wire.ReplicaState(
-            row.ballot,
-            row.flags,
-            row.size,
-            row.expires_s,
-            row.digest,
-            row.summary_bytes,
-            row.meta_bytes,
-            row.inline_bytes,
-            *fence,
-        )
-    )
-
-
-def _reply_verified(
-    device: Device,
-    connection: ServerConnection,
-    call: Frame,
-    row: RegisterRow,
-    *,
-    want: int,
-    told: RangeFence,
-    data: bytes,
-) -> None:
-    """Verify a whole body read from the log, then send the requested part."""
-    if wire.digest_of(data) != row.digest:
-        decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
-        message = decode(call.head)
-        device.damage.register(message.range_id, message.name, row)
-        connection.reply(call, wire.CORRUPT)
-        return
-    front = row.summary_bytes + row.meta_bytes
-    body = data if want == wire.WANT_ALL else data[:front]
-    connection.reply(call, wire.OK, encode_replica_state(row, told), body)
-
-
-def _harmless(message: wire.Accept, floor: bytes) -> bool:
-    """Return True if a record may be stored at or below a floor.
-
-    It must be chosen, and be either a tombstone or held by a majority since the floor was raised.
-    """
-    return message.chosen and (bool(message.flags & wire.GONE) or message.floor >= floor)
 
 
 def _nothing() -> None:

@@ -15,7 +15,7 @@ from core.errors import Conflict
 from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
-from proxy.s3 import access, expiration, lifecycle, tagging
+from proxy.s3 import access, expiration, lifecycle, lifecycle_xml, tagging
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import XML_TYPE, Call, xml_date, xml_response
 from proxy.s3.continuation_token import decode_token, encode_token
@@ -275,14 +275,14 @@ async def get_bucket_lifecycle(call: Call) -> Response:
     if not rules:
         raise S3Error("NoSuchLifecycleConfiguration", fields=(("BucketName", call.bucket),))
     minimum = record.attributes.get(lifecycle.MINIMUM_ATTRIBUTE, lifecycle.MINIMUM)
-    return xml_response(lifecycle.render(rules), [(lifecycle.MINIMUM_HEADER, minimum)])
+    return xml_response(lifecycle_xml.render(rules), [(lifecycle.MINIMUM_HEADER, minimum)])
 
 
 async def put_bucket_lifecycle(call: Call) -> Response:
     """Handle PutBucketLifecycleConfiguration, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
     new_ids = iter(lambda: call.env.random_bytes(16).hex(), "")
-    rules = lifecycle.of_document(await call.document("LifecycleConfiguration"), new_ids)
+    rules = lifecycle_xml.of_document(await call.document("LifecycleConfiguration"), new_ids)
     minimum = lifecycle.minimum_of_header(call.header(lifecycle.MINIMUM_HEADER.encode()))
     change = {
         lifecycle.ATTRIBUTE: lifecycle.encode_rules(rules),

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from core.real import FaultyDisk
+from core.fault_injection import FaultyDisk
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.node import LiveNode
 

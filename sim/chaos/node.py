@@ -14,8 +14,8 @@ from typing import Any
 
 from cli.locate_data_dir import meaning
 from core.errors import Unavailable
+from core.fault_injection import FAULTS_FILE, FaultConfig, FaultyDisk
 from core.installation import Installation
-from core.real import FAULTS_FILE, FaultConfig, FaultyDisk
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore

@@ -12,8 +12,9 @@ from urllib.parse import quote
 from core.api.call import ApiRequest
 from core.sql.rows import Row
 from stackd.resources.base import message_in
+from stackd.resources.nova_api import BASE
 from stackd.resources.registry import KINDS, OUTSIDE
-from stackd.resources.server import BASE, Server
+from stackd.resources.server import Server
 from stackd.service import Service
 from stackd.template.definition import CONSOLES, ResolvedTemplate
 from stackd.template.functions import attributes_in

@@ -20,14 +20,15 @@ from core.sql.rows import Row
 from stackd.admin_rights import admins_of, givers
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
-from stackd.api.stacks import ONE, check_not_in_progress, plainly
+from stackd.api.stack_access import check_not_in_progress
+from stackd.api.stack_routing import ONE, plainly
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
 from stackd.resources import wait_conditions
 from stackd.resources.base import ResourceContext
 from stackd.resources.registry import kind_of
-from stackd.resources.server import AGENT
+from stackd.resources.server_properties import AGENT
 from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}

@@ -14,21 +14,16 @@ from stackd import abandon_adopt, restore
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
-from stackd.api.stacks import (
-    ONE,
-    change_owner,
-    check_not_in_progress,
-    check_rights,
-    checked,
-    plainly,
-)
+from stackd.api.stack_access import change_owner, check_not_in_progress, check_rights
+from stackd.api.stack_routing import ONE, plainly
+from stackd.api.stacks import checked
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.db import snapshots, stacks
 from stackd.db.software_configs import time_text
 from stackd.engine import rollback
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.resources.server import creates_volumes
+from stackd.resources.server_properties import creates_volumes
 from stackd.service import Service
 
 REQUEST_BODY = ObjectSchema({"name": nullable(text(0, 255))})

@@ -21,20 +21,28 @@ from core.api.route import Route
 from core.api.schema import ObjectSchema, boolean, integer, nullable, text
 from core.errors import Refused
 from core.sql import rows
-from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd import abandon_adopt, custom_constraints, quota, restore, sources
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
 from stackd.api.lookup import find_stack, require_own_project, stack_owner
+from stackd.api.stack_access import (
+    change_owner,
+    check_change,
+    check_not_in_progress,
+    check_rights,
+    masked_error,
+    new_owner_columns,
+    visible_export,
+)
+from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
+from stackd.api.stack_routing import BODY_BYTES_MAX, BY_NAME, ONE, TOP, plainly, rule_of
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
-    MALFORMED_VALUE_ERRORS,
     StackFault,
     TemplateFault,
     invalid,
-    reraise_programming_error,
 )
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
@@ -42,7 +50,6 @@ from stackd.template.definition import (
     ResolvedTemplate,
     StackDefinition,
     secrets_of,
-    without_secrets,
 )
 from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
@@ -52,9 +59,6 @@ from stackd.validation.outline import NOBODY, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
 T = TypeVar("T")
-TOP = "/v1/{project_id}/stacks"
-ONE = TOP + "/{stack_name}/{stack_id}"
-BODY_BYTES_MAX = 4 << 20  # A template with all of its files.
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
 GIVEN = ObjectSchema(
@@ -64,7 +68,6 @@ GIVEN = ObjectSchema(
         "disable_rollback": nullable(boolean),
     }
 )
-LIST_MAX = 1000
 SOURCES = {
     "template",
     "template_url",
@@ -74,26 +77,6 @@ SOURCES = {
     "environment_files",
 }
 NOTHING = stacks.Outputs({}, {})
-CHANGES = (stacks.CREATE, stacks.UPDATE)
-SORTED = {
-    **dict.fromkeys(("updated_at", "updated_time"), "updated_us"),
-    **dict.fromkeys(("stack_name", "name"), "name"),
-    **dict.fromkeys(("stack_status", "status"), "status"),
-}
-
-
-BY_NAME = {  # Subpaths and methods that redirect from a path without the stack ID.
-    "": "GET PUT PATCH DELETE POST",
-    "/preview": "PUT PATCH",
-    "/resources": "GET",
-    "/resources/{resource_name}": "GET PATCH",
-    "/resources/{resource_name}/metadata": "GET",
-    "/resources/{resource_name}/signal": "POST",
-    "/resources/{resource_name}/events": "GET",
-    "/actions": "POST",
-    **dict.fromkeys(("/events", "/template", "/environment", "/files", "/outputs"), "GET"),
-    "/outputs/{output_key}": "GET",
-}
 
 
 class _Change(NamedTuple):
@@ -101,25 +84,6 @@ class _Change(NamedTuple):
 
     wanted: Row
     exported: dict[str, Any]
-
-
-def plainly(handler: Any) -> Any:
-    """Wrap a handler so that malformed template values return 400 instead of 500."""
-
-    async def wrapper(call: ApiRequest) -> Any:
-        try:
-            return await handler(call)
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            text_ = f"a value in the request is not of the form expected ({type(error).__name__})"
-            raise StackFault(400, "StackValidationFailed", text_) from error
-
-    return wrapper
-
-
-def _rule_of(method: str) -> str:
-    """Return the policy rule for a redirect. Write methods require update permission."""
-    return "stacks:lookup" if method == "GET" else "stacks:update"
 
 
 class Stacks:
@@ -145,7 +109,7 @@ class Stacks:
             )
 
         looked_up = [
-            Route(method, f"{TOP}/{{stack_name}}{more}", _rule_of(method), self.lead, 302)
+            Route(method, f"{TOP}/{{stack_name}}{more}", rule_of(method), self.lead, 302)
             for more, methods in BY_NAME.items()
             for method in methods.split()
         ]
@@ -187,10 +151,10 @@ class Stacks:
         if query.flag("global_tenant"):
             call.allow("stacks:global_index")
         async with self._database.read() as db:
-            statement = sa.select(table.c.id, table.c.tags).where(*_conditions(call))
-            candidates = await rows.fetch_all(db, statement.order_by(*_order(call)))
-            names = [row["id"] for row in candidates if _has_tags(call, row)]
-            page = _page(call, names)
+            statement = sa.select(table.c.id, table.c.tags).where(*list_conditions(call))
+            candidates = await rows.fetch_all(db, statement.order_by(*list_order(call)))
+            names = [row["id"] for row in candidates if has_tags(call, row)]
+            page = list_page(call, names)
             page_statement = view.BRIEF.where(table.c.id.in_(page))
             rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
         response: dict[str, Any] = {
@@ -355,7 +319,7 @@ class Stacks:
             exported = await self._offload(design.exported)
             return _Change(await self._noted(call, requested, design), exported)
         except TemplateFault as error:
-            raise await self._offload(_masked_error, call, row, error) from None
+            raise await self._offload(masked_error, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """Return the effect of an update on each resource.
@@ -368,7 +332,7 @@ class Stacks:
         async with self._database.read() as db:
             row = await find_stack(db, call)
             resource_rows = await stacks.resources_of(db, row["id"])
-            owner_columns = await _new_owner_columns(self._service, db, call, row)
+            owner_columns = await new_owner_columns(self._service, db, call, row)
             is_withheld = await hidden_parameters.withholds(db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
@@ -377,7 +341,7 @@ class Stacks:
             updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
-            raise await self._offload(_masked_error, call, row, error) from None
+            raise await self._offload(masked_error, call, row, error) from None
         resource_changes = await self._offload(view.changes, *top_level)
         for inner, changes in within if call.query.flag("show_nested") else ():
             location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
@@ -393,18 +357,18 @@ class Stacks:
         check_rights(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            _check_change(row)
+            check_change(row)
             resource_rows = await stacks.resources_of(db, row["id"])
-            owner_columns = await _new_owner_columns(self._service, db, call, row)
+            owner_columns = await new_owner_columns(self._service, db, call, row)
         change = await self._changed(call, row, resource_rows)
         try:
             updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
-            raise await self._offload(_masked_error, call, row, error) from None
+            raise await self._offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
-            is_changed = _check_change(row)
+            is_changed = check_change(row)
             former = row["former"] if is_changed and row["former"] else row["wanted"]
             is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
             if row["revision"] != before["revision"] or is_other:
@@ -475,7 +439,7 @@ class Stacks:
             row = await find_stack(db, call)
             exported = await abandon_adopt.export_stack(db, row)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        exported = await self._offload(_open, call, row, exported)
+        exported = await self._offload(visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
         return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
 
@@ -491,7 +455,7 @@ class Stacks:
             await exports.check_free(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
-        return await self._offload(_open, call, row, exported)
+        return await self._offload(visible_export, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
         """Return the stack's template."""
@@ -596,83 +560,11 @@ def noted(definition: StackDefinition, design: ResolvedTemplate) -> Row:
     return stored
 
 
-def _open(call: ApiRequest, row: Row, exported: Row) -> Row:
-    """Return a stack export, masked if the stack hides values from the caller."""
-    is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
-    return exported if is_whole else view.masked(row, hidden_parameters.handed_over(exported))
-
-
 def checked(service: Service, row: Row) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
     design = stacks.design_of(row)
     check_all(service, row, design)
     return design
-
-
-def _masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
-    """Return a 400 error for a stack update, with hidden values masked for the caller."""
-    is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
-    secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
-    return StackFault(400, error.code, without_secrets(error.message, secrets))
-
-
-def _check_change(row: Row) -> bool:
-    """Return True if a create or update is in progress, which a new update supersedes.
-
-    Raises:
-        Fault: 400 if the stack is suspended, or 409 if another action is in progress.
-    """
-    is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
-    if not is_changed:
-        check_not_in_progress(row)
-    if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
-        text_ = "Updating a stack when it is suspended is not supported."
-        raise StackFault(400, "NotSupported", text_)
-    return is_changed
-
-
-def check_rights(call: ApiRequest) -> None:
-    """Raise Fault 403 for a trust or a credential with access rules.
-
-    A stack continues with full member rights, which a restricted credential must not grant.
-    """
-    identity = call.identity
-    if identity.access_limited or identity.trust_id:
-        text_ = (
-            "This stack operation is not allowed with a trust or with credentials that have "
-            "access rules."
-        )
-        raise StackFault(403, "Forbidden", text_)
-
-
-async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
-    """Make the caller the owner of the stack and all of its nested stacks.
-
-    An administrator from another project takes over only if the current owner has no role left in
-    the project.
-    """
-    if owner_columns := await _new_owner_columns(service, db, call, row):
-        await rows.update_where(
-            db, stacks.TABLE, owner_columns, stacks.TABLE.c.root_id == row["root_id"]
-        )
-
-
-async def _new_owner_columns(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
-    """Return the owner columns to set, or an empty dict if the owner stays."""
-    project_id = row["project_id"]
-    is_from_here = call.identity.project_id == project_id
-    if not is_from_here and await service.roles_of(db, project_id, row["user_id"]):
-        return {}
-    return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
-
-
-def check_not_in_progress(row: Row) -> None:
-    """Raise Fault 409 if an action is in progress, or 404 if the stack is deleted."""
-    if row["deleted_us"]:
-        raise stacks.absent(row["id"])
-    if row["status"] == stacks.IN_PROGRESS:
-        text_ = f"Stack {row['name']} already has an action ({row['action']}) in progress."
-        raise StackFault(409, "ActionInProgress", text_)
 
 
 def _tags(value: Any) -> list[str]:
@@ -684,67 +576,3 @@ def _tags(value: Any) -> list[str]:
             "Invalid tags: each tag must be a string of at most 80 characters without a comma."
         )
     return [tag for tag in tags if tag]
-
-
-EXACT = {
-    "id": "id",
-    "name": "name",
-    "stack_name": "name",
-    "action": "action",
-    "owner_id": "owner_id",
-}
-EXACT |= {"tenant": "project_id", "username": "user_name"}
-
-
-def _conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
-    """Return the SQL conditions for a stack list request, excluding tag filters."""
-    table, query = stacks.TABLE, call.query
-    conditions = (
-        [] if query.flag("global_tenant") else [table.c.project_id == call.identity.project_id]
-    )
-    if not query.flag("show_deleted"):
-        conditions.append(table.c.deleted_us == 0)
-    if not query.flag("show_nested") and "owner_id" not in query:
-        conditions.append(table.c.owner_id.is_(None))
-    for field, column in EXACT.items():
-        if values := [value for name, value in query.fields if name == field]:
-            conditions.append(table.c[column].in_(values))
-    if values := [value for name, value in query.fields if name in {"status", "stack_status"}]:
-        full_status = table.c.action + "_" + table.c.status
-        conditions.append(table.c.status.in_(values) | full_status.in_(values))
-    return conditions
-
-
-def _order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
-    table = stacks.TABLE
-    by = table.c[SORTED.get(call.query.get("sort_keys") or "", "created_us")]
-    return by if call.query.get("sort_dir") == "asc" else by.desc(), table.c.id
-
-
-def _has_tags(call: ApiRequest, row: Row) -> bool:
-    """Return True if a stack matches the request's tag filters."""
-    stack_tags, query = set(row["tags"]), call.query
-
-    def filter_tags(name: str) -> set[str]:
-        return set((query.get(name) or "").split(",")) - {""}
-
-    return (
-        filter_tags("tags") <= stack_tags
-        and (not filter_tags("tags_any") or bool(filter_tags("tags_any") & stack_tags))
-        and (not filter_tags("not_tags") or not filter_tags("not_tags") <= stack_tags)
-        and not filter_tags("not_tags_any") & stack_tags
-    )
-
-
-def _page(call: ApiRequest, names: list[str]) -> list[str]:
-    """Return one page of stack IDs. Raises Fault 400 for an invalid marker or limit."""
-    marker, limit = call.query.get("marker"), call.query.get("limit")
-    if marker:
-        if marker not in names:
-            raise bad_request(f"The marker {marker[:80]} could not be found.")
-        names = names[names.index(marker) + 1 :]
-    if limit is None:
-        return names[:LIST_MAX]
-    if not limit.isascii() or not limit.isdigit():
-        raise bad_request(f"Only integer is allowed for limit, not {limit[:20]}.")
-    return names[: min(int(limit), LIST_MAX)]

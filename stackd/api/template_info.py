@@ -16,7 +16,7 @@ from core.sql.rows import Row
 from stackd import custom_constraints, sources
 from stackd.admin_rights import givers
 from stackd.api.lookup import require_own_project, stack_owner
-from stackd.api.stacks import BODY_BYTES_MAX, plainly
+from stackd.api.stack_routing import BODY_BYTES_MAX, plainly
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
@@ -33,11 +33,11 @@ from stackd.resources.base import (
 from stackd.resources.registry import KINDS
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.functions import Function
 from stackd.template.hot import ALIASES, VERSIONS, Template, nearest
 from stackd.template.languages import dialect_of, parsed
 from stackd.template.parameters import ends, is_missing
 from stackd.template.pattern import matches_pattern
+from stackd.template.resolver import Function
 from stackd.template.yaql_client import Expressions
 from stackd.validation import nested as check_within
 from stackd.validation.outline import NOBODY, ResourceBudget, within

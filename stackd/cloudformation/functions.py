@@ -15,7 +15,9 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.functions import (
+from stackd.template.functions import replaced
+from stackd.template.hot import measure
+from stackd.template.resolver import (
     NOTHING,
     UNKNOWN,
     Function,
@@ -23,9 +25,7 @@ from stackd.template.functions import (
     TemplateVersion,
     as_text,
     has_unknown,
-    replaced,
 )
-from stackd.template.hot import measure
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"

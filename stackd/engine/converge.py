@@ -49,6 +49,17 @@ from stackd.db.stacks import (
 )
 from stackd.engine import retirement, rollback
 from stackd.engine.reconcile_pass import ReconcilePass, failure
+from stackd.engine.resource_state import (
+    failures,
+    is_converged,
+    is_going,
+    is_half_changed,
+    is_in_progress,
+    needs_of,
+    pause_reason,
+    unused_associations,
+    waits,
+)
 from stackd.engine.stack_actions import StackActionPass, drift, exists
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.purge import remembered
@@ -67,8 +78,8 @@ from stackd.resources.registry import (
 from stackd.restore import MARK
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
-from stackd.template.functions import UNKNOWN
 from stackd.template.hot import RESOURCES_MAX, Definition
+from stackd.template.resolver import UNKNOWN
 from stackd.template.yaql_client import Expressions
 
 log = logging.getLogger("ringstack.stacks")
@@ -145,12 +156,12 @@ class ConvergePass(ReconcilePass):
         for row in resource_rows:
             if row["replaced"]:
                 self._retired[row["name"]].append(row)
-        failed = _failures(current.values(), revision)
+        failed = failures(current.values(), revision)
         if failed or self._timed_out():
-            if self._timed_out() or not any(_is_in_progress(row, 0) for row in resource_rows):
+            if self._timed_out() or not any(is_in_progress(row, 0) for row in resource_rows):
                 await self._fail(failed)
             return
-        settled = {name for name, row in current.items() if _is_converged(row, revision)}
+        settled = {name for name, row in current.items() if is_converged(row, revision)}
         design.add_resource_data(current[name] for name in settled)
         if not design.resources.keys() <= settled:
             if not design.resources.keys() <= current.keys():
@@ -160,7 +171,7 @@ class ConvergePass(ReconcilePass):
         dropped = [row for name, row in current.items() if name not in design.resources]
         if self._stack["owner_id"] is not None:
             # A parent can still fail and roll back, so only the root stack deletes data.
-            if not await self._remove(_unused_associations(dropped, resource_rows)):
+            if not await self._remove(unused_associations(dropped, resource_rows)):
                 return
             if dropped := [row for row in dropped if row["action"] != "GONE"]:
                 async with self.writing() as db:
@@ -259,8 +270,8 @@ class ConvergePass(ReconcilePass):
         while wave := [
             name
             for name in sorted(order.get_ready(), key=places.__getitem__)
-            if not _is_in_progress(current.get(name), revision)
-            and not _waits(current.get(name), revision)
+            if not is_in_progress(current.get(name), revision)
+            and not waits(current.get(name), revision)
             and not self._pauses(current.get(name), (current[need] for need in design.needs[name]))
         ]:
             for name in wave:
@@ -270,11 +281,11 @@ class ConvergePass(ReconcilePass):
             for row in begun:
                 if row["status"] == IN_PROGRESS and row["revision"] == revision:
                     await self._poll_resource(row)
-                if _is_converged(row, revision):
+                if is_converged(row, revision):
                     current[row["name"]] = row
                     design.add_resource_data([row])
                     order.done(row["name"])
-            if self._time_slice_expired() or _failures(begun, revision):
+            if self._time_slice_expired() or failures(begun, revision):
                 return
             design.reset_budget(Expressions())
 
@@ -337,7 +348,7 @@ class ConvergePass(ReconcilePass):
             if not await self._is_paused_by_hook("pre-create", fresh, row):
                 await self._replace(design, kind, fresh, row)
             return
-        if _is_half_changed(row) and await self._was_deleted_externally(row):
+        if is_half_changed(row) and await self._was_deleted_externally(row):
             return
         task = self._task(row)
         live = await drift(design, task, target)
@@ -428,7 +439,7 @@ class ConvergePass(ReconcilePass):
         if not self._has_hook(fresh["name"], hook) or data.get("cleared") == hook_marker:
             return False
         if data.get("hook") != hook_marker:
-            text = _paused(hook)
+            text = pause_reason(hook)
             async with self.writing() as db:
                 if row is None:
                     row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
@@ -443,7 +454,7 @@ class ConvergePass(ReconcilePass):
 
     async def _was_deleted_externally(self, row: Row) -> bool:
         """Return True if a resource was deleted out of band, and mark it for replacement."""
-        if not exists(row) and not _is_half_changed(row):
+        if not exists(row) and not is_half_changed(row):
             return False
         try:
             await kind_of(row["kind"], row["name"]).live_properties(self._task(row))
@@ -573,7 +584,7 @@ class ConvergePass(ReconcilePass):
             task.data |= more
             for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
                 task.data.pop(flag, None)
-            if isinstance(kind, Nested) and (former := _needs(now) - set(fresh["needs"])):
+            if isinstance(kind, Nested) and (former := needs_of(now) - set(fresh["needs"])):
                 task.data[FORMER_NEEDS] = sorted(former)
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})
@@ -631,7 +642,7 @@ class ConvergePass(ReconcilePass):
                 await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
                 if is_held:
                     await stacks.note(
-                        db, self._service, self._stack, {**row, "reason": _paused(hook)}
+                        db, self._service, self._stack, {**row, "reason": pause_reason(hook)}
                     )
         except Refused as error:
             await self._set_resource_status(row, status=FAILED, reason=error.message)
@@ -651,9 +662,9 @@ class ConvergePass(ReconcilePass):
 
         Return True once all are gone. Further batches start while deletions complete immediately.
         """
-        needs = {row["id"]: _needs(row) for row in leaving}
+        needs = {row["id"]: needs_of(row) for row in leaving}
         users = Counter(name for names in needs.values() for name in names)
-        started = {row["id"] for row in leaving if _is_going(row)}
+        started = {row["id"] for row in leaving if is_going(row)}
         while leaving:
             # Dependencies from two revisions can form a cycle. Then try all, and let their services
             # enforce the order.
@@ -666,7 +677,7 @@ class ConvergePass(ReconcilePass):
                 if not await self._start_delete(row):
                     return False
             for row in wave:
-                if _is_going(row) and not await self._follow(row):
+                if is_going(row) and not await self._follow(row):
                     return False
                 if row["action"] == "GONE":
                     users.subtract(needs[row["id"]])
@@ -904,78 +915,3 @@ class NestedCleanup(ConvergePass):
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         del status, columns  # A cleanup concludes only by failing, and its parent reports that.
         self.failure = reason
-
-
-def _needs(row: Row) -> set[str]:
-    """Return the names of the resources that must outlive `row` and its retired resources."""
-    return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
-
-
-def _unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
-    """Return the `dropped` attachments and associations that no other resource depends on.
-
-    A later nested stack may need their volume or address, and a rollback can create them again.
-    """
-    needed = {name for row in resources for name in _needs(row)}
-    return [
-        row
-        for row in dropped
-        if kind_of(row["kind"], row["name"]).is_association
-        and row["deletion_policy"] == "Delete"
-        and row["name"] not in needed
-    ]
-
-
-def _failures(resources: Iterable[Row], revision: int) -> list[Row]:
-    """Return the resources that failed in `revision`, or whose update it rejected."""
-    failed = []
-    for row in resources:
-        rejected_in, reason = row["data"].get(REJECTED, (None, ""))
-        if rejected_in == revision:
-            failed.append({**row, "reason": reason})
-        elif row["status"] == FAILED and row["revision"] == revision:
-            failed.append(row)
-    return failed
-
-
-def _paused(hook: str) -> str:
-    return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
-
-
-def _waits(row: Row | None, revision: int) -> bool:
-    """Return True if a create or update hook still pauses a resource.
-
-    Such a resource does not need to be evaluated again.
-    """
-    data = {} if row is None else row["data"]
-    hook_marker = data.get("hook") or ["", 0]
-    return (
-        not hook_marker[0].endswith("-delete")
-        and hook_marker[1] == revision
-        and data.get("cleared") != hook_marker
-    )
-
-
-def _is_converged(row: Row, revision: int) -> bool:
-    """Return True if a resource matches `revision`, so that its dependents can start."""
-    return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
-
-
-def _is_half_changed(row: Row) -> bool:
-    return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
-
-
-def _is_going(row: Row) -> bool:
-    return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
-
-
-def _is_in_progress(row: Row | None, revision: int) -> bool:
-    """Return True if a resource has an operation that must finish first.
-
-    A resource that only waits can be redirected immediately by a new revision.
-    """
-    if row is None or row["status"] != IN_PROGRESS:
-        return False
-    if row["action"] == DELETE:
-        return True
-    return row["revision"] == revision or not kind_of(row["kind"], row["name"]).only_waits

@@ -15,8 +15,8 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
-from stackd.template.functions import UNKNOWN, has_unknown
 from stackd.template.hot import nearest
+from stackd.template.resolver import UNKNOWN, has_unknown
 
 TAGS = Property("list", default=[], change=IN_PLACE)
 

@@ -29,11 +29,14 @@ from stackd.resources.base import (
     ResourceType,
     not_built,
 )
+from stackd.resources.key_pair import KeyPair
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import group
-from stackd.resources.server import BASE, KeyPair, NetworkSpec, Server, launch
+from stackd.resources.nova_api import BASE
+from stackd.resources.server import Server, launch
+from stackd.resources.server_properties import NetworkSpec
 from stackd.template import user_data as guest_text
-from stackd.template.functions import has_unknown
+from stackd.template.resolver import has_unknown
 
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}

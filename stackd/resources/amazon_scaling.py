@@ -17,7 +17,6 @@ from stackd.resources.base import (
     not_built,
     replacing,
 )
-from stackd.resources.nested import ROLLING
 from stackd.resources.scaling import (
     AMAZON_GROUP,
     MEMBER_DEFINITION,
@@ -25,9 +24,10 @@ from stackd.resources.scaling import (
     AutoScalingGroup,
     ScalingPolicy,
 )
+from stackd.resources.update_policy import ROLLING
 from stackd.template.definition import MEMBERS
 from stackd.template.environment import Environment
-from stackd.template.functions import has_unknown
+from stackd.template.resolver import has_unknown
 
 LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"

@@ -22,8 +22,8 @@ from core.sql.rows import Row
 from stackd import admin_rights
 from stackd.fault import TemplateFault
 from stackd.service import Service
-from stackd.template.functions import UNKNOWN, has_unknown
 from stackd.template.hot import nearest
+from stackd.template.resolver import UNKNOWN, has_unknown
 
 # Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
 # it in place in a way that is not implemented here.

@@ -25,7 +25,7 @@ from stackd.resources.base import (
     ResourceType,
     not_built,
 )
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 META = "X-Container-Meta-"
 MARK = f"{META}Stack-Resource"

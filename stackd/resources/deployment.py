@@ -20,7 +20,7 @@ from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, 
 from stackd.resources.nested import ResourceGroup
 from stackd.resources.wait_conditions import Handle
 from stackd.template.definition import LATER
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 ACTIONS = (stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.SUSPEND, stacks.RESUME)
 NO_SIGNAL = "NO_SIGNAL"

@@ -25,9 +25,9 @@ from stackd.resources.base import (
     texts,
 )
 from stackd.template import user_data
-from stackd.template.functions import UNKNOWN, has_unknown
 from stackd.template.hot import section
 from stackd.template.parameters import TYPES, converted
+from stackd.template.resolver import UNKNOWN, has_unknown
 
 CLASSES = {
     "lettersdigits": string.ascii_letters + string.digits,

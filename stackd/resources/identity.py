@@ -13,7 +13,7 @@ from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, ResourceContext
 from stackd.resources.rest_resource import ApiKind, service_attributes
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 BASE = "/identity/v3"
 PROJECTS = f"{BASE}/projects"

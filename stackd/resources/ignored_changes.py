@@ -13,7 +13,7 @@ from typing import Any
 
 from core.sql.rows import Row
 from stackd.resources.base import ResourceContext, ResourceType
-from stackd.template.functions import has_unknown
+from stackd.template.resolver import has_unknown
 
 # Key in a resource's data: by property name, a digest of the value that is still in effect.
 IN_EFFECT = "in_effect"

@@ -7,7 +7,6 @@ source and failure reasons form one tree.
 from __future__ import annotations
 
 import itertools
-import re
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
@@ -25,22 +24,29 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
     ResourceType,
-    coerce_property,
 )
+from stackd.resources.nested_members import (
+    member_attributes,
+    member_reference,
+    numbered,
+    referenced_members,
+    removed_members,
+    resolved_members,
+)
+from stackd.resources.update_policy import BATCH, ROLLING, batch_size
 from stackd.restore import MEMBERSHIP
 from stackd.template.definition import (
     FAILURES,
     LATER,
     MEMBERS,
-    REFERENCE,
     ResolvedTemplate,
     StackDefinition,
     secrets_of,
 )
 from stackd.template.environment import Environment
-from stackd.template.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, has_unknown, weight
 from stackd.template.hot import GUESS, VERSION, VERSIONS, loaded, section
 from stackd.template.languages import parsed
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, weight
 from stackd.template.yaql_client import Expressions
 
 GROUP_MAX = 1000
@@ -59,22 +65,6 @@ EMPTY = {"number": 0, "boolean": False, "json": "{}"}
 # Reported as changed if a restore has not reached the resource yet.
 RESTORED = "OS::restored"
 TEMPLATE_PATH = "OS::template"  # Reported as changed if the type resolves to another file.
-ROLLING, BATCH = "rolling_update", "batch_create"
-BATCHES = Property(
-    "map",
-    change=IN_PLACE,
-    parts={
-        "max_batch_size": Property("integer", least=1),
-        "min_in_service": Property("integer", least=0),
-        "pause_time": Property("number", least=0, description="seconds"),
-    },
-)
-AMAZONS = {
-    "MaxBatchSize": "max_batch_size",
-    "MinInstancesInService": "min_in_service",
-    "PauseTime": "pause_time",
-}
-DURATION = re.compile(r"PT(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,9})S)?")
 
 
 class Nested(ResourceType):
@@ -249,7 +239,11 @@ class Nested(ResourceType):
         values = {name: design.foreseen(name) for name in design.template.outputs}
         predicted = {"stack_name": task.generated_name(), "OS::stack_id": task.id, **values}
         predicted["outputs"] = values
-        return predicted | {MEMBERS: _members(design)} if _referenced_members(task) else predicted
+        return (
+            predicted | {MEMBERS: resolved_members(design)}
+            if referenced_members(task)
+            else predicted
+        )
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs, both under `outputs` and by name."""
@@ -259,10 +253,10 @@ class Nested(ResourceType):
         outputs = await task.service.offload(stacks.outputs, inner, resource_rows)
         attributes = {**outputs.values, "outputs": outputs.values}
         attributes = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **attributes}
-        if referenced := _referenced_members(task):
+        if referenced := referenced_members(task):
             current = (row for row in resource_rows if not row["replaced"])
             attributes[MEMBERS] = {
-                row["name"]: _member_attributes(row) for row in current if row["name"] in referenced
+                row["name"]: member_attributes(row) for row in current if row["name"] in referenced
             }
         return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
 
@@ -424,7 +418,7 @@ class ResourceGroup(Nested):
         values = task.properties
         if not 0 <= values["count"] <= GROUP_MAX:
             raise Refused("Refused", f"count must be between 0 and {GROUP_MAX}")
-        return values["count"], values["resource_def"], values["index_var"], _removed(task)
+        return values["count"], values["resource_def"], values["index_var"], removed_members(task)
 
     def resources(self, task: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
@@ -433,7 +427,7 @@ class ResourceGroup(Nested):
             raise Refused("Refused", f"{count} members produce too much data for one template")
         numbers = (str(number) for number in itertools.count() if str(number) not in gone)
         names = list(itertools.islice(numbers, count))
-        return {name: _numbered(definition, mark, name) for name in names}
+        return {name: numbered(definition, mark, name) for name in names}
 
     def policy(self, task: ResourceContext) -> Mapping[str, Any]:
         """Return the group's update policy."""
@@ -466,7 +460,7 @@ class ResourceGroup(Nested):
         if any(values.get(name) is UNKNOWN for name in SIZES):
             return {}
         count, definition, mark, _ = self.members(task)
-        return {"0": _numbered(definition, mark, "0")} if count else {}
+        return {"0": numbered(definition, mark, "0")} if count else {}
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
         """Return a definition with the example members whose types are known."""
@@ -493,11 +487,11 @@ class ResourceGroup(Nested):
             to_remove = {
                 str(member) for policy in policies for member in policy.get("resource_list") or ()
             }
-            before, member_rows = _removed(task), await self.held(task)
+            before, member_rows = removed_members(task), await self.held(task)
             gone = {
                 row["name"]
                 for row in member_rows
-                if to_remove & {row["name"], str(_reference(row))}
+                if to_remove & {row["name"], str(member_reference(row))}
             }
             is_append = task.properties["removal_policies_mode"] == "append"
             task.data.setdefault(stacks.GONE_BEFORE, sorted(before))
@@ -514,19 +508,19 @@ class ResourceGroup(Nested):
 
         Attributes added by subclasses are unknown if any member changes.
         """
-        members, before = _members(design), task.row["attributes"]
+        members, before = resolved_members(design), task.row["attributes"]
         refs = {name: design.reference(name) for name in design.resources}
         predicted = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
-        return {**more, **predicted, "removed_rsrc_list": sorted(_removed(task), key=int)}
+        return {**more, **predicted, "removed_rsrc_list": sorted(removed_members(task), key=int)}
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the members' references in order, and their attributes."""
         member_rows = sorted(await self.held(task), key=lambda row: int(row["name"]))
-        refs = {row["name"]: _reference(row) for row in member_rows}
-        members = {row["name"]: _member_attributes(row) for row in member_rows}
+        refs = {row["name"]: member_reference(row) for row in member_rows}
+        members = {row["name"]: member_attributes(row) for row in member_rows}
         attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
-        return {**attributes, "removed_rsrc_list": sorted(_removed(task), key=int)}
+        return {**attributes, "removed_rsrc_list": sorted(removed_members(task), key=int)}
 
 
 def _restored(task: ResourceContext) -> Row:
@@ -546,37 +540,6 @@ def _recall(task: ResourceContext) -> bool:
     is_now = restore.is_owed(restored, task.row)
     task.data |= {**restored["members"], "unrestored": members} if is_now else members
     return is_now
-
-
-def _reference(row: Row) -> Any:
-    """Return a resource's reference ID."""
-    return row["data"].get("reference", row["physical_id"])
-
-
-def _member_attributes(row: Row) -> dict[str, Any]:
-    """Return a nested resource's attributes and reference for its parent."""
-    return {**row["attributes"], REFERENCE: _reference(row)}
-
-
-def _members(design: ResolvedTemplate) -> dict[str, Any]:
-    """Return the attributes and references of a resolved template's resources."""
-    resolved = design.known.items()
-    by_name = {
-        name: {**member.attributes, REFERENCE: member.reference} for name, member in resolved
-    }
-    return {name: by_name.get(name, UNKNOWN) for name in design.resources}
-
-
-def _referenced_members(task: ResourceContext) -> set[str]:
-    """Return the nested resources that the parent references as `resource.NAME`."""
-    references = attributes_in(task.stack["wanted"]["template"])
-    own_attributes = [attribute for name, attribute in references if name == task.row["name"]]
-    return {path.split(".")[1] for path in own_attributes if path.startswith("resource.")}
-
-
-def _removed(task: ResourceContext) -> set[str]:
-    """Return the names of the members that were permanently removed from a group."""
-    return set(task.data.get("gone", ()))
 
 
 class ResourceChain(ResourceGroup):
@@ -613,58 +576,6 @@ class ResourceChain(ResourceGroup):
             str(number): {"type": kind, "properties": values["resource_properties"]}
             for number, kind in sorted(first.values())
         }
-
-
-def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
-    """Validate a group's update policy and convert it to Heat's names.
-
-    Unknown values are preserved. Raises TemplateFault if the policy is invalid.
-    """
-    if raw_policy is UNKNOWN:
-        return dict.fromkeys((BATCH, ROLLING), UNKNOWN)
-    policy = {}
-    for name, entry in section(raw_policy, location).items():
-        settings = entry or {}
-        if name in {"RollingUpdate", "AutoScalingRollingUpdate"}:
-            if settings is not UNKNOWN:
-                aws_settings = section(settings, f"{location}.{name}")
-                settings = {
-                    AMAZONS.get(part, part): _seconds(value) for part, value in aws_settings.items()
-                }
-        elif name not in {ROLLING, BATCH}:
-            raise TemplateFault(f"{name} is not supported", location, kind="NotSupported")
-        policy[BATCH if name == BATCH else ROLLING] = coerce_property(
-            BATCHES, settings, f"{location}.{name}"
-        )
-    return policy
-
-
-def _seconds(value: Any) -> Any:
-    """Convert an ISO 8601 duration to seconds, and return other values unchanged."""
-    match = DURATION.fullmatch(value) if isinstance(value, str) else None
-    if match is None:
-        return value
-    hours, minutes, seconds = (int(part or 0) for part in match.groups())
-    return (hours * 60 + minutes) * 60 + seconds
-
-
-def batch_size(policy: Mapping[str, int], count: int) -> int:
-    """Return how many of `count` members may be changed concurrently."""
-    free = count - (policy.get("min_in_service") or 0)
-    return max(1, min(policy.get("max_batch_size") or 1, free))
-
-
-def _numbered(value: Any, mark: str, number: str) -> Any:
-    if isinstance(value, str):
-        return value.replace(mark, number)
-    if isinstance(value, list):
-        return [_numbered(item, mark, number) for item in value]
-    if isinstance(value, dict):
-        return {
-            _numbered(name, mark, number): _numbered(item, mark, number)
-            for name, item in value.items()
-        }
-    return value
 
 
 def outputs_in(text: str) -> set[str]:

@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext
 from stackd.resources.identity import PROJECTS
+from stackd.resources.nova_api import BASE
 from stackd.resources.rest_resource import ApiKind
-from stackd.resources.server import BASE
 
 
 class Flavor(ApiKind):

@@ -12,7 +12,7 @@ from typing import Any
 from core.errors import Refused
 from stackd.resources.base import ID, Property, ResourceContext, ResourceType, is_empty
 from stackd.resources.registry import is_same_type, kind_of
-from stackd.template.functions import has_unknown
+from stackd.template.resolver import has_unknown
 
 # Key in a resource's data: the ID that each name had when it was applied, by "type:name".
 # The name may since have been changed, or reused for another object.

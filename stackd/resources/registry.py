@@ -29,6 +29,7 @@ from stackd.resources import (
     scaling,
     server,
     unsupported,
+    update_policy,
     volume,
     wait_conditions,
 )
@@ -44,8 +45,9 @@ from stackd.resources.rest_resource import ApiKind
 from stackd.restore import HELD, is_owed
 from stackd.template.definition import CONSOLES, ResolvedTemplate
 from stackd.template.environment import is_template
-from stackd.template.functions import NOTHING, UNKNOWN, attributes_in, has_unknown
+from stackd.template.functions import attributes_in
 from stackd.template.hot import nearest, section
+from stackd.template.resolver import NOTHING, UNKNOWN, has_unknown
 
 KINDS: Mapping[str, ResourceType] = {
     **alarm.KINDS,
@@ -160,7 +162,7 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
             text = f"update_policy is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         policy = design.value(definition.update_policy, f"{location}.update_policy")
-        validated[nested.POLICY] = nested.checked_policy(policy, f"{location}.update_policy")
+        validated[nested.POLICY] = update_policy.checked_policy(policy, f"{location}.update_policy")
     return target, kind, validated
 
 

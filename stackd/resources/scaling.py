@@ -18,9 +18,10 @@ from stackd import abandon_adopt, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
-from stackd.resources.nested import BATCHES, GROUP_MAX, ROLLING, ResourceGroup
+from stackd.resources.nested import GROUP_MAX, ResourceGroup
+from stackd.resources.update_policy import BATCHES, ROLLING
 from stackd.resources.wait_conditions import Handle
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 AMAZON_GROUP = "AWS::AutoScaling::AutoScalingGroup"
 CHANGE, EXACT, PERCENT = "change_in_capacity", "exact_capacity", "percent_change_in_capacity"

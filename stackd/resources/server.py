@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import json
 from collections.abc import Collection, Mapping, Sequence
-from datetime import UTC, datetime
-from functools import partial
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, ClassVar
 from urllib.parse import quote
 
 import sqlalchemy as sa
 
-from computed.guest import keypairs
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
@@ -24,104 +19,44 @@ from stackd.fault import TemplateFault
 from stackd.resources import wait_conditions
 from stackd.resources.base import (
     IN_PLACE,
-    NEEDED_TEXT,
     REPLACE,
     UNSUPPORTED,
     Property,
     ResourceContext,
     not_built,
-    texts,
 )
+from stackd.resources.key_pair import KeyPair
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import OF_PORT, Port, group
+from stackd.resources.network import Port, group
+from stackd.resources.nova_api import BASE, NEWER, TAGGED, flavor
 from stackd.resources.rest_resource import ApiKind
+from stackd.resources.server_group import ServerGroup
+from stackd.resources.server_properties import (
+    AGENT,
+    CFNTOOLS,
+    DISK,
+    IGNORED,
+    INTERFACE,
+    KEEPING,
+    OLD_DISK,
+    RAW,
+    REBUILD,
+    REPLACED,
+    RESIZE,
+    TRANSPORTS,
+    NetworkSpec,
+    allocated,
+    as_texts,
+    encoded,
+    is_fixed,
+    is_port,
+    resolve_network_spec,
+)
 from stackd.resources.volume import IMAGES, image, is_shared
 from stackd.template import user_data
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
-BASE = "/compute/v2.1"
-CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
-REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
-TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
-# Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
-# personality files.
-NEWER = "compute 2.67"
-KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
-CERTIFICATE = "x509"  # Key pair type with which Windows encrypts its password.
-# All map to Ringstack's own transport.
-TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
 ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # Server status after each action.
-
-
-INTERFACE = {
-    **texts("fixed_ip", "floating_ip", "tag"),
-    **{name: Property(refers=name) for name in ("port", "network", "subnet")},
-    "uuid": Property(refers="network", alias_of="network"),
-    "allocate_network": Property(allowed=("none", "auto")),
-    "port_extra_properties": Property("map", parts=OF_PORT),
-}
-OLD_DISK = {
-    "device_name": NEEDED_TEXT,
-    **texts("volume_id", "snapshot_id"),
-    "volume_size": Property("integer"),
-    "delete_on_termination": Property("boolean"),
-}
-DISK = {
-    **OLD_DISK,
-    **texts("device_name", "device_type", "disk_bus"),
-    **{name: Property(refers=name) for name in ("image", "volume_type")},
-    "image_id": Property(refers="image", alias_of="image"),
-    **dict.fromkeys(("boot_index", "swap_size", "ephemeral_size"), Property("integer")),
-    "ephemeral_format": Property(allowed=("ext2", "ext3", "ext4", "xfs", "ntfs")),
-}
-
-
-class NetworkSpec(NamedTuple):
-    """The requested location of an interface, as IDs. Empty fields match anything."""
-
-    port: str = ""
-    network: str = ""
-    subnet: str = ""
-    address: str = ""
-
-    def holds(self, interface: Row) -> bool:
-        """Return True if `interface` matches this specification. Pure."""
-        if self.port:
-            return bool(interface["port_id"] == self.port)
-        addresses = interface["fixed_ips"]
-        return (
-            self.network in {"", interface["net_id"]}
-            and (
-                not self.subnet
-                or any(fixed_ip["subnet_id"] == self.subnet for fixed_ip in addresses)
-            )
-            and (
-                not self.address
-                or any(fixed_ip["ip_address"] == self.address for fixed_ip in addresses)
-            )
-        )
-
-
-async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
-    """Resolve the names in one entry of a server's `networks` to IDs.
-
-    Raises:
-        NotFound: The port, network or subnet does not exist.
-        Refused: The entry names no port, network or subnet.
-    """
-    if entry.get("port"):
-        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", entry["port"]))
-    name, subnet = entry.get("network") or entry.get("uuid"), entry.get("subnet")
-    if not name and not subnet:
-        raise Refused("NoNetwork", "an interface needs a port, a network or a subnet")
-    if subnet:
-        subnet = await task.find(f"{NETWORKS}/subnets", "subnets", subnet)
-    if name:
-        network = await task.find(f"{NETWORKS}/networks", "networks", name)
-    else:
-        response = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
-        network = str(response["subnet"]["network_id"])
-    return NetworkSpec("", network, subnet or "", str(entry.get("fixed_ip") or ""))
 
 
 class Server(ApiKind):
@@ -187,7 +122,7 @@ class Server(ApiKind):
         networks = validated["networks"] if isinstance(validated["networks"], list) else []
         known_networks = [entry for entry in networks if entry is not UNKNOWN]
         if (
-            _allocated(known_networks)
+            allocated(known_networks)
             and sum(bool(part) for entry in known_networks for part in entry.values()) > 1
         ):
             raise TemplateFault(
@@ -195,7 +130,7 @@ class Server(ApiKind):
                 f"{path}.networks",
             )
         has_groups = validated["security_groups"] and validated["security_groups"] is not UNKNOWN
-        if has_groups and any(map(_is_port, known_networks)):
+        if has_groups and any(map(is_port, known_networks)):
             text = (
                 "Cannot define the following properties at the same time: security_groups, "
                 "networks/port"
@@ -218,7 +153,7 @@ class Server(ApiKind):
                 changes[name] = REPLACE
             elif policy in {REBUILD, KEEPING} and not can_rebuild:
                 changes[name] = UNSUPPORTED
-        if "networks" in changes and _is_fixed(before["networks"], after["networks"]):
+        if "networks" in changes and is_fixed(before["networks"], after["networks"]):
             changes["networks"] = UNSUPPORTED
         return changes
 
@@ -257,9 +192,9 @@ class Server(ApiKind):
         body: dict[str, Any] = {
             "name": properties["name"] or task.generated_name(),
             "flavorRef": await flavor(task, properties["flavor"]),
-            "networks": _allocated(networks)
+            "networks": allocated(networks)
             or [await self._interface(task, entry) for entry in networks],
-            "metadata": _as_texts(properties["metadata"]),
+            "metadata": as_texts(properties["metadata"]),
         }
         if properties["image"]:
             body["imageRef"] = await image(task, properties["image"])
@@ -282,8 +217,8 @@ class Server(ApiKind):
             body["user_data"] = text
         if files := properties["personality"]:
             body["personality"] = [
-                {"path": path, "contents": _encoded(contents)}
-                for path, contents in _as_texts(files).items()
+                {"path": path, "contents": encoded(contents)}
+                for path, contents in as_texts(files).items()
             ]
         request: dict[str, Any] = {"server": body}
         if properties["scheduler_hints"]:
@@ -303,7 +238,7 @@ class Server(ApiKind):
             text = user_data.as_script(text, task.row["metadata"])
         elif properties["user_data_format"] == AGENT:
             text = user_data.with_agent(text, wait_conditions.url(task))
-        return _encoded(text)
+        return encoded(text)
 
     async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
         await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
@@ -533,13 +468,13 @@ class Server(ApiKind):
             await super().update(task, {"name": changed["name"]})
         # Metadata cannot change while another operation is running.
         if "metadata" in changed:
-            body = {"metadata": _as_texts(changed["metadata"])}
+            body = {"metadata": as_texts(changed["metadata"])}
             await task.ask("PUT", f"{self.path}/{task.id}/metadata", body)
         if "tags" in changed:
             await self._tag(task, task.id, changed["tags"] or [])
         if "networks" in changed:
             networks = changed["networks"] or ()
-            await self._plan_interfaces(task, () if _allocated(networks) else networks)
+            await self._plan_interfaces(task, () if allocated(networks) else networks)
         task.data.pop("flavor", None)
         task.data["password"] = bool(changed.get("admin_pass"))
         properties, rebuild = task.properties, dict[str, Any]()
@@ -673,158 +608,6 @@ async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
     return str(
         (await task.ask("POST", Server.path, final_request, version=version))["server"]["id"]
     )
-
-
-def creates_volumes(properties: Mapping[str, Any]) -> bool:
-    """Return True if the server creates volumes that are not stack resources. Pure."""
-    lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
-    others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
-    return any(
-        not any(map(mapping.get, others)) for mappings in lists for mapping in mappings or ()
-    )
-
-
-def _is_port(entry: Mapping[str, Any]) -> bool:
-    """Return True if a `networks` entry is certain to use a port.
-
-    An unresolved port may turn out to be empty if the entry also names a network or subnet.
-    """
-    may_be_none = entry.get("port") is UNKNOWN and any(
-        map(entry.get, ("network", "uuid", "subnet"))
-    )
-    return bool(entry.get("port")) and not may_be_none
-
-
-def _allocated(networks: Sequence[Mapping[str, Any]]) -> Any:
-    """Return the `allocate_network` value, or an empty string if none is set."""
-    return next(
-        (entry["allocate_network"] for entry in networks if entry.get("allocate_network")), ""
-    )
-
-
-def _is_fixed(*networks: Any) -> bool:
-    """Return True if an interface uses a setting that applies only at creation."""
-    entries = [
-        entry
-        for network_list in networks
-        if isinstance(network_list, list)
-        for entry in network_list
-        if isinstance(entry, dict)
-    ]
-    return any(entry.get("allocate_network") == "auto" or entry.get("tag") for entry in entries)
-
-
-def _as_texts(mapping: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return a copy of `mapping` with non-string values encoded as JSON."""
-    return {
-        str(name): value if isinstance(value, str) else json.dumps(value)
-        for name, value in (mapping or {}).items()
-    }
-
-
-def _encoded(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
-async def flavor(task: ResourceContext, name: Any) -> str:
-    """Return the ID of the flavor with the given ID or name."""
-    return await task.find(f"{BASE}/flavors", "flavors", name)
-
-
-class KeyPair(ApiKind):
-    """OS::Nova::KeyPair."""
-
-    path, singular = f"{BASE}/os-keypairs", "keypair"
-    properties: ClassVar = {
-        "name": Property(required=True, change=REPLACE),
-        "public_key": Property(change=REPLACE),
-        "save_private_key": Property("boolean", default=False, change=REPLACE),
-        "type": Property(allowed=("ssh", CERTIFICATE), change=REPLACE),
-        **not_built("user"),
-    }
-    attributes: ClassVar = {
-        "public_key": "",
-        "private_key": "available if the key was generated and saved",
-    }
-
-    async def prepare(self, task: ResourceContext) -> None:
-        """Generate a key pair if the template provides no public key."""
-        if not task.properties["public_key"]:
-            make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
-            if task.properties["type"] == CERTIFICATE:
-                now = datetime.fromtimestamp(now_s, UTC)
-                make = partial(keypairs.generate_certificate, task.stack["user_id"], now)
-            pair = await task.service.env.offload(make)
-            task.data |= {"public_key": pair.public, "private_key": pair.private}
-
-    async def create(self, task: ResourceContext) -> str:
-        """Create the key pair and return its name, which serves as its ID."""
-        properties = task.properties
-        public = task.data.pop("public_key", properties["public_key"])
-        if not properties["save_private_key"]:
-            task.data.pop("private_key", None)
-        body = {
-            "name": properties["name"],
-            "public_key": public,
-            "type": properties["type"] or "ssh",
-        }
-        reply = await task.ask("POST", self.path, {self.singular: body}, version=TYPED)
-        key_pair = reply[self.singular]
-        task.data["user_id"] = task.stack["user_id"]
-        return str(key_pair["name"])
-
-    async def adopt(self, task: ResourceContext) -> str:
-        """Adopt the key pair as the adopting user's, ignoring any supplied owner."""
-        task.data["user_id"] = task.stack["user_id"]
-        return await super().adopt(task)
-
-    async def remove(self, task: ResourceContext) -> None:
-        """Delete the key pair only if the current stack owner created it.
-
-        A different owner may have an unrelated key pair with the same name.
-        """
-        if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
-            raise NotFound("NotFound", "the key pair belongs to another user")
-        await super().remove(task)
-
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
-        """Return the public key and, if it was saved, the private key."""
-        key_pair = await self.seen(task)
-        return {
-            "public_key": key_pair["public_key"],
-            "private_key": task.data.get("private_key", ""),
-        }
-
-
-class ServerGroup(ApiKind):
-    """OS::Nova::ServerGroup."""
-
-    path, singular = f"{BASE}/os-server-groups", "server_group"
-    properties: ClassVar = {
-        "name": Property(change=REPLACE),
-        "policies": Property(
-            "list",
-            default=["anti-affinity"],
-            allowed=("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"),
-            change=REPLACE,
-        ),
-        "rules": Property(
-            "map", parts={"max_server_per_host": Property("integer", least=1)}, change=REPLACE
-        ),
-    }
-
-    async def create(self, task: ResourceContext) -> str:
-        """Create the group with exactly one policy and optional rules."""
-        properties = task.properties
-        if len(properties["policies"]) != 1:
-            raise Refused("Refused", "a group must have exactly one policy")
-        body = {
-            "name": properties["name"] or task.generated_name(),
-            "policy": properties["policies"][0],
-        }
-        body |= {"rules": properties["rules"]} if properties["rules"] else {}
-        response = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
-        return str(response[self.singular]["id"])
 
 
 KINDS = {

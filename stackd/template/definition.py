@@ -20,17 +20,10 @@ from stackd.admin_rights import Admins
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.template import parameters
 from stackd.template.environment import Environment, is_template, merged
-from stackd.template.functions import (
-    NOTHING,
-    UNKNOWN,
-    Evaluate,
-    Resolver,
-    attributes_in,
-    has_unknown,
-    part_of,
-)
+from stackd.template.functions import attributes_in
 from stackd.template.hot import Definition, loaded, measure, nearest, policy_of
 from stackd.template.languages import dialect_of, facts_in, parsed
+from stackd.template.resolver import NOTHING, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.template.structure import structure_of
 
 EXPORT_CHARS_MAX = 255

@@ -10,8 +10,8 @@ from stackd.cloudformation import functions as amazon_functions
 from stackd.cloudformation import template as amazon
 from stackd.cloudformation.names import facts_of
 from stackd.template import functions, hot
-from stackd.template.functions import Function, TemplateVersion
 from stackd.template.hot import VERSION, Template
+from stackd.template.resolver import Function, TemplateVersion
 
 # CloudFormation functions that early HOT versions had, each with the version that removed it.
 LENT = {

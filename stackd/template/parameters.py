@@ -11,9 +11,9 @@ import msgspec
 
 from stackd.cloudformation.template import AMAZON, VERSIONS
 from stackd.fault import TemplateFault
-from stackd.template.functions import UNKNOWN
 from stackd.template.hot import Template, nearest, section
 from stackd.template.pattern import matches_pattern
+from stackd.template.resolver import UNKNOWN
 
 TYPES = ("string", "number", "comma_delimited_list", "json", "boolean")
 PARTS = frozenset(

@@ -18,7 +18,7 @@ from typing import Any
 
 from core.errors import Unavailable
 from stackd.fault import TemplateFault
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 TEMPLATE_S = 3.0  # CPU seconds for all expressions of one template.
 PROGRAM = (sys.executable, "-sP", str(Path(__file__).with_name("yaql_process.py")))

@@ -22,9 +22,9 @@ from stackd.resources.registry import check, kind_of, properties_of
 from stackd.service import Service
 from stackd.template import parameters
 from stackd.template.definition import LATER, ResolvedTemplate, StackDefinition
-from stackd.template.functions import UNKNOWN, has_unknown, weight
 from stackd.template.hot import RESOURCES_MAX, loaded
 from stackd.template.languages import parsed
+from stackd.template.resolver import UNKNOWN, has_unknown, weight
 from stackd.template.yaql_client import Expressions
 from stackd.validation.outline import NOBODY
 

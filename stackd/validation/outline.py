@@ -18,9 +18,9 @@ from stackd.resources.nested import Nested
 from stackd.resources.registry import properties_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
-from stackd.template.functions import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parsed
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.validation.preview import to_preview_value
 
 NOBODY = "None"  # Placeholder ID of a stack that does not exist.

@@ -17,7 +17,7 @@ from stackd.resources.registry import (
     properties_of,
 )
 from stackd.template.definition import LATER, ResolvedTemplate
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 
 Changes = dict[str, list[dict[str, Any]]]  # Resources grouped by the kind of change.
 UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (

@@ -17,7 +17,7 @@ from stackd.resources.base import ResourceContext
 from stackd.resources.registry import UnsupportedUpdate, kind_of, properties_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, secrets_of
-from stackd.template.functions import Evaluate, has_unknown
+from stackd.template.resolver import Evaluate, has_unknown
 from stackd.template.yaql_client import Expressions
 from stackd.validation import preview
 from stackd.validation.outline import ResourceBudget

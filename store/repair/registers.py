@@ -20,7 +20,8 @@ from core.errors import Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
 from store.cluster import Cluster, Target
-from store.registers import Register, Registers
+from store.register_types import Register
+from store.registers import Registers
 from store.repair.peers import call_for_body, newest_common_floor, reach, share_generation
 from store.repair.throttle import Throttle
 

@@ -21,7 +21,8 @@ from core.limits import MUTATION_DEADLINE_S
 from objectd import wire
 from store.cluster import Cluster, Target
 from store.rebalance.catchup import CatchUp, Member, NotYet, Rows
-from store.registers import Register, Registers
+from store.register_types import Register
+from store.registers import Registers
 from store.repair.peers import call_for_body
 from store.repair.throttle import Throttle
 

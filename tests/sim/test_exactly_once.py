@@ -18,7 +18,7 @@ from core.limits import STRIPE_BYTES
 from store import envelope
 from store.cluster import Replicas
 from store.record import Draft
-from store.registers import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, Stored
 from store.round import Round
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 

@@ -44,7 +44,7 @@ VALUES = {
     "proxy.large_objects.LINK_SUFFIX",
     "proxy.large_objects.Segment",
     "store.contract.Check",
-    "store.registers.NewRecord",
+    "store.register_types.NewRecord",
     "proxy.swift.errors.SwiftError",
     "proxy.swift.errors.status_line",
     "proxy.swift.errors.status_of",
@@ -67,7 +67,7 @@ PLAIN_MODULES = {
 }
 
 OUTSIDE = {"time", "random", "uuid", "threading", "subprocess", "secrets", "multiprocessing"}
-DOORS = {"core/real.py"}
+DOORS = {"core/real.py", "core/disk_writer.py", "core/fault_injection.py"}
 
 
 def test_pure_modules_have_no_async_code_or_side_effects() -> None:

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from blockd.agent import wire
-from blockd.agent.export_manager import Host, read_served
+from blockd.agent.export_manager import Host
+from blockd.agent.exports_file import read_served
 from blockd.agent.main import last_port
 from blockd.agent.rpc import Calls, DaemonExports
 from blockd.agent.spool import Spool

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cli.supervisor import hang_detection
-from cli.supervisor.main import Daemon, DaemonSpec, thread_states
+from cli.supervisor.daemon import Daemon, DaemonSpec, thread_states
 from core.installation import Installation
 from core.runtime.daemon import send_heartbeats
 from core.runtime.parent_death import ALIVE_FD

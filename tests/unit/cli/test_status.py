@@ -21,7 +21,8 @@ from apid.operate.processes import helpers_of, processes, pss_bytes
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import log_tail
 from cli.main import main
-from cli.supervisor.main import DaemonSpec, Supervisor
+from cli.supervisor.daemon import DaemonSpec
+from cli.supervisor.main import Supervisor
 from computed.fakehost import check_rights
 from core.errors import Refused
 from core.installation import Installation

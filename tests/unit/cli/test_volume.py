@@ -14,11 +14,11 @@ from click.testing import CliRunner
 
 from cli.cloud.init_data_dir import install
 from cli.main import main
-from cli.services.volume import (
+from cli.services.volume import connect
+from cli.services.volume_attachment import (
     Attached,
     alive,
     client_of,
-    connect,
     devices_of,
     list_attachments,
     loops_of,

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.real import FAULTS_FILE, FaultConfig, Faults, FaultyDisk
+from core.fault_injection import FAULTS_FILE, FaultConfig, Faults, FaultyDisk
 
 
 def write_faults(path: Path, **disks: FaultyDisk) -> Faults:

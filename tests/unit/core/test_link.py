@@ -9,7 +9,7 @@ import pytest
 from core import limits
 from core.real import RealEnv
 from core.rpc import frame as framing
-from core.rpc import link
+from core.rpc import frame_protocol, link
 from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection, short_path
 from tests.support.virtual_time import World, run
@@ -211,7 +211,7 @@ def test_congested_link_fails_calls_instead_of_queueing() -> None:
         assert set(answers) == {LOST}
         return 100 - len(answers)
 
-    assert run(work) <= link.CLOGGED_BYTES // limits.MIB + 1
+    assert run(work) <= frame_protocol.CLOGGED_BYTES // limits.MIB + 1
 
 
 def test_cancelled_call_leaves_no_pending_entry() -> None:
@@ -254,7 +254,7 @@ def test_one_way_calls_are_sent_with_the_next_call_or_after_a_delay() -> None:
         await asyncio.sleep(1)
         head, at = received[-1]
         assert head == b"alone"
-        assert at - began >= link.UNHURRIED_S
+        assert at - began >= frame_protocol.UNHURRIED_S
         client.close()
 
     run(work)

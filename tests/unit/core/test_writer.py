@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from core import real
-from core.real import Writer
+from core import disk_writer
+from core.disk_writer import Writer
 
 
 def test_idle_fast_disk_is_written_from_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -24,7 +24,7 @@ def test_idle_fast_disk_is_written_from_the_event_loop(monkeypatch: pytest.Monke
         writer = Writer()
         assert writer.run_now(work)
         await writer.submit(work)
-        monkeypatch.setattr(real, "SWIFT_S", 0.0)
+        monkeypatch.setattr(disk_writer, "SWIFT_S", 0.0)
         assert not writer.run_now(work)
 
     asyncio.run(both())
@@ -55,8 +55,10 @@ def test_partial_writes_are_completed(tmp_path: Path) -> None:
     """
     buffers = [bytes([number % 251]) * (number % 3) for number in range(3000)]
     with (tmp_path / "file").open("w+b") as file:
-        real._write_all(file.fileno(), buffers, 5)
+        disk_writer.write_all(file.fileno(), buffers, 5)
         file.seek(0)
         assert file.read() == bytes(5) + b"".join(buffers)
     for written in range(6):
-        assert b"".join(real._after([b"", b"ab", b"", b"cdef"], written)) == b"abcdef"[written:]
+        assert (
+            b"".join(disk_writer._after([b"", b"ab", b"", b"cdef"], written)) == b"abcdef"[written:]
+        )

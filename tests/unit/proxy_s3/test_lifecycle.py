@@ -13,16 +13,8 @@ from botocore.exceptions import ClientError
 from core.errors import Corrupt, Unavailable
 from proxy.s3.errors import S3Error
 from proxy.s3.expiration import ACCOUNT, ROOM, Counts, Expiration
-from proxy.s3.lifecycle import (
-    ATTRIBUTE,
-    DAY_US,
-    Rule,
-    _date_us,
-    encode_rules,
-    of_document,
-    render,
-    rules_of,
-)
+from proxy.s3.lifecycle import ATTRIBUTE, DAY_US, Rule, encode_rules, rules_of
+from proxy.s3.lifecycle_xml import _date_us, of_document, render
 from proxy.s3.xml import parse
 from store.record import ListQuery
 

@@ -11,7 +11,7 @@ from core.errors import Conflict, NotFound, RingstackError, Stale
 from store.containers import Handle
 from store.purge import DELETED_RANGE
 from store.record import UPLOADS, Draft, ListQuery, ObjectName
-from store.registers import Decide, Mutated, Register
+from store.register_types import Decide, Mutated, Register
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 

@@ -16,7 +16,7 @@ from store.names import decode_object, object_entry
 from store.policy_transition import Move
 from store.reaper import DELAY_S
 from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject, Versions
-from store.registers import Stored
+from store.register_types import Stored
 from store.versions import ATTRIBUTE, ENABLED, NULL
 from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces, where
 

@@ -8,7 +8,8 @@ import pytest
 
 from core.errors import Refused, Unavailable
 from objectd import wire
-from store.registers import NO_MAJORITY_S, NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, Stored
+from store.registers import NO_MAJORITY_S
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 

@@ -22,8 +22,8 @@ from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
 from stackd.resources.amazon_compute import fitting
 from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.functions import UNKNOWN
 from stackd.template.hot import loaded
+from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, store_template
 

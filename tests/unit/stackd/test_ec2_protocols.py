@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from networkd.protocols import number_of
-from stackd.resources.amazon_network import rule_of
+from stackd.resources.amazon_security_group import rule_of
 
 
 def test_only_minus_one_allows_every_protocol() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 from stackd.template.yaql_client import Expressions
 
 CASES = json.loads(Path(__file__).with_name("functions.json").read_text())

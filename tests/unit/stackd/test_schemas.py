@@ -13,7 +13,7 @@ from core.sql import rows
 from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
 from stackd.resources.registry import KINDS
-from stackd.template.functions import UNKNOWN
+from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

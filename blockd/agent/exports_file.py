@@ -1,0 +1,48 @@
+"""The exports file, which records a node's exports across daemon restarts."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import msgspec
+
+from blockd.agent.wire import OpenCall, RelayCall
+from core.checksummed_json import without_sum
+from core.errors import Corrupt
+
+log = logging.getLogger("ringstack.block")
+
+
+class Served(msgspec.Struct):
+    """The contents of the exports file.
+
+    `owners` maps each volume ID to the owner name of this node's attachment.
+    """
+
+    exports: list[OpenCall] = []
+    relays: list[RelayCall] = []
+    owners: dict[str, str] = {}
+
+
+def read_served(path: Path) -> Served:
+    """Read the exports file, correcting a single flipped bit.
+
+    A file with worse damage is renamed and treated as empty, so that new exports can still be
+    served.
+    """
+    try:
+        return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=Served)
+    except FileNotFoundError:
+        return Served()
+    except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
+        aside = path.with_suffix(".damaged")
+        path.replace(aside)
+        log.error(
+            "%s cannot be read (%s) and was renamed to %s: its volumes are not exported until "
+            "they are attached again",
+            path,
+            error,
+            aside.name,
+        )
+        return Served()

@@ -1,0 +1,293 @@
+"""Volume attachments on this machine: state files and block devices."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import quote
+
+import msgspec
+
+from core.errors import Refused, Unavailable
+from core.installation import Installation
+from core.real import make_directory, write_durably
+
+DEVICE_S = 15.0
+GONE_S = 15.0
+RETRY = ("retries=120", "retry-delay=1", "retry-exponential=no")
+PACKAGES = {"nbdfuse": "libnbd-bin", "nbdkit": "nbdkit", "fusermount3": "fuse3", "losetup": "mount"}
+BLOCKS, BOOT = Path("/sys/block"), Path("/proc/sys/kernel/random/boot_id")
+
+
+class Attached(msgspec.Struct):
+    """The recorded state of an attachment on this machine.
+
+    `pid` is the nbdfuse process, or 0 with the kernel's client. A kernel device belongs to this
+    attachment only while `client` still matches.
+    """
+
+    volume_id: str
+    name: str
+    attachment_id: str
+    socket: str
+    export: str
+    device: str = ""
+    pid: int = 0
+    client: str = ""  # See `client_of`.
+    host: str = ""  # The address for TLS clients.
+    port: int = 0
+    read_only: bool = False
+    # True for a view of a snapshot or past time, which has no API attachment.
+    view: bool = False
+
+
+def uri_of(attachment: Attached) -> str:
+    """Return the `nbd+unix` URI of an attachment."""
+    return f"nbd+unix:///{quote(attachment.export, safe='')}?socket={quote(attachment.socket)}"
+
+
+# -- Attachment state files -----------------------------------------------------------------------
+
+
+def state_path(installation: Installation, attachment: Attached) -> Path:
+    """Return the path of an attachment's state file."""
+    return installation.data / "block" / "attached" / f"{attachment.attachment_id}.json"
+
+
+def save_attachment(installation: Installation, attachment: Attached) -> None:
+    """Write an attachment's state file durably."""
+    path = state_path(installation, attachment)
+    make_directory(path.parent)
+    write_durably(path, msgspec.json.encode(attachment))
+
+
+def list_attachments(installation: Installation) -> list[Attached]:
+    """Load all attachments recorded on this machine."""
+    paths = sorted((installation.data / "block" / "attached").glob("*.json"))
+    records = (msgspec.json.decode(path.read_bytes(), type=Attached) for path in paths)
+    return [belongs_to_cloud(installation, record) for record in records]
+
+
+def belongs_to_cloud(installation: Installation, attachment: Attached) -> Attached:
+    """Return an attachment record adjusted to this cloud's data directory.
+
+    If the directory was moved or copied, the recorded device and process belong to another cloud
+    and are cleared from the record.
+    """
+    socket = installation.volume_socket(attachment.socket)
+    if attachment.socket == socket:
+        return attachment
+    return msgspec.structs.replace(attachment, socket=socket, device="", pid=0)
+
+
+# -- Devices --------------------------------------------------------------------------------------
+
+
+def check_root() -> None:
+    """Raise Refused unless running as root, which block devices require."""
+    if os.geteuid() != 0:
+        raise Refused(
+            "NotRoot",
+            "attaching a block device requires root: use sudo, or `ringstack volume export`",
+        )
+
+
+def kernel_client() -> str | None:
+    """Return a free device of the kernel's NBD client, or None if there is none."""
+    if shutil.which("nbd-client") is None:
+        return None
+    for path in sorted(Path("/sys/block").glob("nbd*")):
+        if not (path / "pid").exists() and (path / "size").read_text().strip() == "0":
+            return f"/dev/{path.name}"
+    return None
+
+
+def check_tools() -> None:
+    """Raise Refused, listing the packages to install, if no device can be created."""
+    missing = sorted({PACKAGES[tool] for tool in PACKAGES if shutil.which(tool) is None})
+    if missing and kernel_client() is None:
+        raise Refused(
+            "NoTools", f"to attach a block device, first run: apt-get install {' '.join(missing)}"
+        )
+
+
+def create_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
+    """Create a block device for an export and record it in the attachment.
+
+    Raises:
+        Unavailable: A tool failed or the device did not appear.
+        Refused: The device cannot be created.
+    """
+    device = kernel_client()
+    if device is not None:
+        command(
+            "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export,
+            "-persist", "-timeout", "120", *(["-readonly"] if read_only else []),
+        )  # fmt: skip
+        wait_for(lambda: client_of(device) != "", DEVICE_S)
+        attachment.device, attachment.pid, attachment.client = device, 0, client_of(device)
+        return
+    directory = mount_point(installation, attachment)
+    directory.mkdir(parents=True, exist_ok=True)
+    log = installation.logs / f"attach-{attachment.attachment_id}.log"
+    with log.open("ab") as sink:
+        process = subprocess.Popen(
+            [
+                "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
+                "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd",
+                f"uri={uri_of(attachment)}", *RETRY,
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=sink,
+            stderr=sink,
+            start_new_session=True,
+        )  # fmt: skip
+    attachment.pid = process.pid
+    save_attachment(installation, attachment)
+    try:
+        wait_for(lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_S)
+        if not (directory / "volume").exists():
+            raise Unavailable("NoDevice", f"nbdfuse did not start: see {log}")
+        options = ["-r"] if read_only else []
+        attachment.device = command(
+            "losetup", "-f", "--show", "--direct-io=on", *options, str(directory / "volume")
+        ).strip()
+    except BaseException:
+        clear(installation, attachment)
+        raise
+
+
+def mount_point(installation: Installation, attachment: Attached) -> Path:
+    """Return the directory in which nbdfuse exposes a volume as a file."""
+    return installation.run / "attached" / attachment.attachment_id
+
+
+def client_of(device: str, blocks: Path = BLOCKS) -> str:
+    """Return the boot ID and client PID of a kernel NBD device, or "" if it is free.
+
+    Device numbers and PIDs are reused, so after a reboot /dev/nbd0 may belong to another volume.
+    """
+    try:
+        return (
+            f"{BOOT.read_text().strip()} {(blocks / Path(device).name / 'pid').read_text().strip()}"
+        )
+    except OSError:
+        return ""
+
+
+def alive(installation: Installation, attachment: Attached, blocks: Path = BLOCKS) -> bool:
+    """Return True if the attachment's device exists and still serves this volume."""
+    if not attachment.device:
+        return False
+    if not attachment.pid:
+        now = client_of(attachment.device, blocks)
+        return now != "" and attachment.client in {"", now}  # Older records have no `client` value.
+    backing = blocks / Path(attachment.device).name / "loop" / "backing_file"
+    try:
+        backing_path = backing.read_text()
+    except OSError:
+        return False
+    return attachment.attachment_id in backing_path and shows(
+        attachment.pid, mount_point(installation, attachment)
+    )
+
+
+def devices_of(installation: Installation, attachment: Attached) -> list[str]:
+    """Return the existing devices of an attachment.
+
+    After a reboot, the recorded device may belong to another volume.
+    """
+    if not attachment.pid and alive(installation, attachment):
+        return [attachment.device]
+    return loops_of(mount_point(installation, attachment) / "volume")
+
+
+def clear(installation: Installation, attachment: Attached) -> None:
+    """Remove an attachment's device, mount and nbdfuse process, if they exist."""
+    if not attachment.pid and alive(installation, attachment):
+        subprocess.run(["nbd-client", "-d", attachment.device], capture_output=True, check=False)
+    directory = mount_point(installation, attachment)
+    for device in loops_of(directory / "volume"):
+        command("losetup", "-d", device)
+    wait_for(lambda: not loops_of(directory / "volume"), GONE_S)
+    if os.path.ismount(directory) or broken(directory):
+        command("fusermount3", "-u", "-z", str(directory))
+    if shows(attachment.pid, directory):
+        wait_for(lambda: not shows(attachment.pid, directory), GONE_S, fail=False)
+        if shows(attachment.pid, directory):
+            os.kill(attachment.pid, signal.SIGTERM)
+    if directory.is_dir():
+        directory.rmdir()
+    attachment.device, attachment.pid = "", 0
+
+
+def loops_of(path: Path) -> list[str]:
+    """Return the loop devices backed by a file, even if the file was deleted."""
+    # The kernel reports resolved paths. Do not resolve the file's own directory, which is a mount
+    # that may hang.
+    name = bytes(path.parents[1].resolve().joinpath(*path.parts[-2:]))
+    loop_devices = []
+    for backing_file in Path("/sys/block").glob("loop*/loop/backing_file"):
+        with contextlib.suppress(OSError):  # The loop device was just removed.
+            if backing_file.read_bytes() in {name + b"\n", name + b" (deleted)\n"}:
+                loop_devices.append(f"/dev/{backing_file.parents[1].name}")
+    return loop_devices
+
+
+def broken(directory: Path) -> bool:
+    """Return True if a directory is a FUSE mount whose daemon has died."""
+    try:
+        directory.stat()
+    except FileNotFoundError:
+        return False
+    except OSError:
+        return True
+    return False
+
+
+def shows(pid: int, directory: Path) -> bool:
+    """Return True if `pid` is the nbdfuse process of this directory.
+
+    The command line is checked because PIDs are reused.
+    """
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return False
+    return words[0] == b"nbdfuse" and os.fsencode(directory / "volume") in words
+
+
+def mounted(device: str) -> str | None:
+    """Return the mount point of a device, or None."""
+    for line in Path("/proc/self/mounts").read_text().splitlines():
+        source, target, *_ = line.split(" ")
+        if source == device:
+            return target
+    return None
+
+
+def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) -> None:
+    """Poll until `ready` returns True. On timeout, raise Unavailable if `fail` is set."""
+    deadline = time.monotonic() + timeout_s
+    while not ready():
+        if time.monotonic() > deadline:
+            if fail:
+                raise Unavailable(
+                    "TooSlow", "timed out waiting for the device to appear or disappear"
+                )
+            return
+        time.sleep(0.02)
+
+
+def command(*words: str) -> str:
+    """Run a program and return its output, or raise Unavailable with its error."""
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Unavailable("CommandFailed", f"{words[0]}: {done.stderr.strip() or done.returncode}")
+    return done.stdout

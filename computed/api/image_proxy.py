@@ -1,0 +1,223 @@
+"""Legacy image proxy API (`/images`), up to microversion 2.35."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from computed.access import caller_project
+from computed.api import listing
+from computed.api.paths import both, links
+from computed.api.proxies import API, UNTIL, ProxyClient, checked
+from computed.api.schemas import metadata, single_key_body
+from computed.service import Service
+from core.api.call import ApiRequest
+from core.api.fault import Fault, bad_request
+from core.api.route import Route
+from core.sql.rows import Row
+
+IMAGE_STATUSES = {
+    "active": "ACTIVE",
+    "queued": "SAVING",
+    "saving": "SAVING",
+    "importing": "SAVING",
+    "deleted": "DELETED",
+    "pending_delete": "DELETED",
+}
+OPEN_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
+PATCH = "application/openstack-images-v2.1-json-patch"
+
+
+class ImageProxy:
+    """Handlers for the `/images` proxy API."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+
+    def routes(self) -> list[Route]:
+        """Return the routes; the metadata routes are available up to microversion 2.38."""
+        top, single, rule = "/images", "/images/{image_id}", f"{API}images"
+        many, key, notes = (
+            f"{single}/metadata",
+            f"{single}/metadata/{{key}}",
+            f"{API}image-metadata",
+        )
+        return both(
+            [
+                Route("GET", top, rule, self.list),
+                Route("GET", f"{top}/detail", rule, self.detail),
+                Route("GET", single, rule, self.show),
+                Route("DELETE", single, rule, self.delete, 204),
+            ],
+            until=UNTIL,
+        ) + both(
+            [
+                Route("GET", many, rule, self.metadata),
+                Route("POST", many, notes, self.add, 200, single_key_body("metadata", metadata)),
+                Route("PUT", many, notes, self.replace, 200, single_key_body("metadata", metadata)),
+                Route("GET", key, rule, self.item),
+                Route("PUT", key, notes, self.set_item, 200, single_key_body("meta", metadata)),
+                Route("DELETE", key, notes, self.remove_item, 204),
+            ],
+            until=(2, 38),
+        )
+
+    def _authorized_client(self, call: ApiRequest) -> ProxyClient:
+        call.allow(of={"project_id": caller_project(call)})
+        return ProxyClient(self._service, call)
+
+    async def _image(self, call: ApiRequest) -> Row:
+        image_id = call.variables["image_id"]
+        path = f"/images/{quote(image_id, safe='')}"
+        image = await self._authorized_client(call).image(
+            "GET", path, what=f"Image {image_id[:80]}"
+        )
+        return dict(image)
+
+    async def _images(self, call: ApiRequest) -> Sequence[Row]:
+        fields: list[tuple[str, str]] = []
+        for name, value in call.query.fields:
+            if name in {"name", "limit", "marker"}:
+                fields.append((name, value))
+            elif name == "status":
+                fields.append(("status", OPEN_STATUSES.get(value.upper(), value.lower())))
+            elif name == "changes-since":
+                fields.append(("updated_at", f"gte:{value}"))
+            elif name == "type":
+                fields.append(("image_type", value))
+            elif name == "server":
+                fields.append(("instance_uuid", value.rpartition("/")[2]))
+            elif name in {"minRam", "minDisk"}:
+                fields.append(({"minRam": "min_ram", "minDisk": "min_disk"}[name], value))
+        listing.integer_param(call, "limit")
+        response_body = await self._authorized_client(call).image(
+            "GET", f"/images?{urlencode(fields)}"
+        )
+        return list(response_body["images"])
+
+    def _render(self, call: ApiRequest, image: Row) -> dict[str, Any]:
+        properties = {
+            name: str(value)
+            for name, value in image.items()
+            if name not in KNOWN and value is not None
+        }
+        body: dict[str, Any] = {
+            "id": image["id"],
+            "name": image.get("name"),
+            "status": IMAGE_STATUSES.get(image["status"], "UNKNOWN"),
+            "progress": {"active": 100, "saving": 50, "queued": 25}.get(image["status"], 0),
+            "minRam": image.get("min_ram", 0),
+            "minDisk": image.get("min_disk", 0),
+            "metadata": properties,
+            "created": image.get("created_at"),
+            "updated": image.get("updated_at"),
+            "OS-EXT-IMG-SIZE:size": image.get("size") or 0,
+            "links": [
+                *links(call, "images", image["id"]),
+                {
+                    "rel": "alternate",
+                    "type": "application/vnd.openstack.image",
+                    "href": call.url("images", image["id"]).replace("/compute/", "/image/v2/"),
+                },
+            ],
+        }
+        server_id = image.get("instance_uuid")
+        if server_id:
+            server_links = links(call, "servers", server_id)
+            body["server"] = {"id": server_id, "links": server_links}
+        return body
+
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
+        """List images with their names and links."""
+        rendered = []
+        for image in await self._images(call):
+            full = self._render(call, image)
+            rendered.append({name: full[name] for name in ("id", "name", "links")})
+        return {"images": rendered} | self._more(call, rendered)
+
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
+        """List images with all fields."""
+        rendered = [self._render(call, image) for image in await self._images(call)]
+        return {"images": rendered} | self._more(call, rendered)
+
+    def _more(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
+        limit = listing.integer_param(call, "limit")
+        page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
+        return listing.next_link(call, "images_links", page)
+
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
+        return {"image": self._render(call, await self._image(call))}
+
+    async def delete(self, call: ApiRequest) -> None:
+        image_id = call.variables["image_id"]
+        path = f"/images/{quote(image_id, safe='')}"
+        await self._authorized_client(call).image("DELETE", path, what=f"Image {image_id[:80]}")
+
+    async def metadata(self, call: ApiRequest) -> dict[str, Any]:
+        """Return the image's properties as metadata."""
+        return {"metadata": self._render(call, await self._image(call))["metadata"]}
+
+    async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
+        changes: list[Row] = []
+        for name in sorted(before.keys() | after.keys()):
+            where = "/" + name.replace("~", "~0").replace("/", "~1")
+            if name not in after:
+                changes.append({"op": "remove", "path": where})
+            elif name not in before:
+                changes.append({"op": "add", "path": where, "value": after[name]})
+            elif before[name] != after[name]:
+                changes.append({"op": "replace", "path": where, "value": after[name]})
+        if changes:
+            path = f"/image/v2/images/{quote(call.variables['image_id'], safe='')}"
+            status, response_body = await self._service.apps.ask(
+                call, "PATCH", path, changes, content_type=PATCH
+            )
+            checked(status, response_body, "Image")
+
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
+        """Merge items into the image's metadata."""
+        before = self._render(call, await self._image(call))["metadata"]
+        after = {**before, **call.part("metadata")}
+        await self._patch(call, before, after)
+        return {"metadata": after}
+
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+        """Replace all of the image's metadata."""
+        before = self._render(call, await self._image(call))["metadata"]
+        await self._patch(call, before, call.part("metadata"))
+        return {"metadata": call.part("metadata")}
+
+    async def item(self, call: ApiRequest) -> dict[str, Any]:
+        """Show one metadata item."""
+        key = call.variables["key"]
+        properties = self._render(call, await self._image(call))["metadata"]
+        if key not in properties:
+            raise Fault(404, "Metadata item was not found")
+        return {"meta": {key: properties[key]}}
+
+    async def set_item(self, call: ApiRequest) -> dict[str, Any]:
+        """Set one metadata item."""
+        meta, key = call.part("meta"), call.variables["key"]
+        if list(meta) != [key]:
+            raise bad_request("Request body and URI mismatch")
+        before = self._render(call, await self._image(call))["metadata"]
+        await self._patch(call, before, {**before, **meta})
+        return {"meta": meta}
+
+    async def remove_item(self, call: ApiRequest) -> None:
+        """Remove one metadata item."""
+        key = call.variables["key"]
+        before = self._render(call, await self._image(call))["metadata"]
+        if key not in before:
+            raise Fault(404, "Metadata item was not found")
+        after = {name: value for name, value in before.items() if name != key}
+        await self._patch(call, before, after)
+
+
+KNOWN = frozenset(
+    {"id", "status", "name", "disk_format", "container_format", "size", "virtual_size"}
+    | {"min_disk", "min_ram", "checksum", "file", "schema", "self", "owner", "visibility"}
+    | {"tags", "created_at", "updated_at", "protected", "os_hash_algo", "os_hash_value"}
+    | {"os_hidden", "locations", "direct_url", "stores"}
+)

@@ -1,0 +1,126 @@
+"""Block device mappings from a server-create request and from image properties."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import msgspec
+
+from computed.api.server_schemas import MAPPING_2
+from core.api.call import ApiRequest
+from core.api.fault import Fault, bad_request
+from core.sql.rows import Row
+from imaged.image_api import Image
+
+
+class Defined(msgspec.Struct, frozen=True):
+    """The relevant fields of a block device mapping in an image's properties.
+
+    The values are untrusted.
+    """
+
+    snapshot_id: str | None = None
+    boot_index: int | None = None
+    volume_size: int | None = None
+    delete_on_termination: bool = False
+    device_name: str | None = None
+    device_type: str | None = None
+    disk_bus: str | None = None
+    volume_type: str | None = None
+    tag: str | None = None
+    no_device: bool | None = None
+
+
+def mappings_in(image: Image | None) -> list[Row]:
+    """Return the block device mappings in an image's properties.
+
+    An image of a volume-backed server contains nothing else. This function is pure.
+
+    Raises:
+        Fault: 400 if the mappings are malformed.
+    """
+    encoded = "" if image is None else image.properties.get("block_device_mapping", "")
+    try:
+        definitions = (
+            msgspec.json.decode(encoded, type=list[Defined], strict=False) if encoded else []
+        )
+    except msgspec.MsgspecError as error:
+        raise bad_request(
+            f"Block Device Mapping is Invalid: in the image's mapping: {error}"
+        ) from None
+    mappings = [
+        {
+            **msgspec.structs.asdict(definition),
+            "uuid": definition.snapshot_id,
+            "source_type": "snapshot",
+        }
+        for definition in definitions
+        if definition.snapshot_id and not definition.no_device
+    ]
+    for mapping in mappings:  # Apply the same schema as to a request's mappings.
+        try:
+            MAPPING_2({name: value for name, value in mapping.items() if value is not None}, "it")
+        except Fault as fault:
+            text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
+            raise bad_request(text) from None
+    return mappings
+
+
+def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
+    """Return the request's and the image's block device mappings in the v2 format.
+
+    The image's mappings come last. As in Nova, the request wins if both name the same device.
+
+    Raises:
+        Fault: 400 if a mapping is invalid.
+    """
+    old, new = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
+    defined = mappings_in(image)
+    if any(mapping.get("boot_index") == 0 for mapping in defined):
+        # Clients also send a mapping for the image itself. Boot from the image's own mapping
+        # instead.
+        new = [
+            mapping
+            for mapping in new or ()
+            if mapping.get("source_type") != "image" or mapping.get("boot_index") != 0
+        ]
+    if old and new:
+        raise bad_request(
+            "Using different block_device_mapping syntaxes is not allowed in the same request."
+        )
+    requested: list[Row] = []
+    for entry in old or ():
+        source = "snapshot" if entry.get("snapshot_id") else "volume"
+        requested.append(
+            {
+                "source_type": source,
+                "destination_type": "volume",
+                "uuid": entry.get("snapshot_id") or entry.get("volume_id"),
+                "volume_size": entry.get("volume_size"),
+                "delete_on_termination": entry.get("delete_on_termination", False),
+                "device_name": entry.get("device_name"),
+                "boot_index": 0 if not requested and not fields.get("imageRef") else -1,
+            }
+        )
+    for entry in new or ():
+        if call.microversion < (2, 42) and "tag" in entry and call.microversion != (2, 32):
+            raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
+        if call.microversion < (2, 67) and "volume_type" in entry:
+            raise bad_request(
+                "Additional properties are not allowed ('volume_type' was unexpected)"
+            )
+        if not entry.get("no_device"):
+            requested.append(entry)
+    named_ones = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
+    return requested + [
+        mapping for mapping in defined if device_of(mapping.get("device_name")) not in named_ones
+    ]
+
+
+def device_of(device_path: Any) -> str:
+    """Return a device name without `/dev/`, or raise Fault 400 if it is invalid."""
+    name = str(device_path or "").removeprefix("/dev/")
+    if name and not re.fullmatch(r"[a-z]{1,8}[a-z0-9]{0,8}", name):
+        raise bad_request(f"The supplied device path ({str(device_path)[:80]}) is invalid.")
+    return name

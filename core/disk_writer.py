@@ -1,0 +1,149 @@
+"""Vectored writes and the per-device sync thread that `core.real` uses."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import queue
+import threading
+import time
+from collections.abc import Callable, Sequence
+
+from core.env import Buffer
+
+IOV_MAX = 1024
+# Writes of at least this size are not kept in the page cache.
+STREAMING_BYTES_MIN = 1024 * 1024
+SWIFT_S = 0.001  # The longest sync that may block the event loop.
+STALLED_S = 0.05
+
+
+class _Streaming:
+    """Whether the kernel supports writes that bypass the page cache (Linux 6.14).
+
+    Filling new cache pages was three quarters of the cost of storing large objects. Pages that are
+    released immediately get recycled, which doubles the speed of the whole path.
+    """
+
+    flag = 0x80  # RWF_DONTCACHE, or 0 after the kernel or file system has rejected it.
+
+
+def write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
+    """Write all buffers at `offset` in as few system calls as possible."""
+    left = sum(map(len, buffers))
+    large = left >= STREAMING_BYTES_MIN
+    while left:
+        written = _write_some(fd, buffers[:IOV_MAX], offset, large=large)
+        if written == 0:
+            raise OSError(errno.EIO, "the device accepted no bytes")
+        offset += written
+        left -= written
+        if left:
+            buffers = _after(buffers, written)
+
+
+def _after(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
+    """Return the buffers that remain after the first `written` bytes."""
+    index = 0
+    while written >= len(buffers[index]):
+        written -= len(buffers[index])
+        index += 1
+    return [memoryview(buffers[index])[written:], *buffers[index + 1 :]]
+
+
+def _write_some(fd: int, buffers: Sequence[Buffer], offset: int, *, large: bool) -> int:
+    if large and _Streaming.flag:
+        try:
+            return os.pwritev(fd, buffers, offset, _Streaming.flag)
+        except OSError as error:
+            if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
+                raise
+            _Streaming.flag = 0
+    return os.pwritev(fd, buffers, offset)
+
+
+def always() -> bool:
+    """Return True; this is the default `alone` callback of a `Writer`."""
+    return True
+
+
+class Writer:
+    """A device's sync thread, which passes results directly to the event loop.
+
+    Per commit it costs 8 µs of CPU and 10 µs of latency, compared with 23 and 48 for an executor.
+    `alone` returns True if the event loop serves only this disk and so may block on it.
+    """
+
+    def __init__(self, alone: Callable[[], bool] = always) -> None:
+        self._alone = alone
+        self._began_s: float | None = None  # Start time of the running operation.
+        self._queue: queue.SimpleQueue[tuple[asyncio.Future[None], Callable[[], None]]] = (
+            queue.SimpleQueue()
+        )
+        self._thread: threading.Thread | None = None
+        self._ended_s = self._took_s = 0.0  # End time and duration of the last operation.
+
+    def run_now(self, work: Callable[[], None]) -> bool:
+        """Run `work` inline if the disk is fast and idle at least half of the time.
+
+        Otherwise do nothing and return False.
+
+        Raises:
+            OSError: The operation failed.
+        """
+        if self._took_s >= min(SWIFT_S, time.monotonic() - self._ended_s) or not self._alone():
+            return False
+        error = self._timed(work)
+        if error is not None:
+            raise error
+        return True
+
+    def stalled(self) -> bool:
+        """Return True if the running operation has taken longer than `STALLED_S`."""
+        began_s = self._began_s
+        return began_s is not None and time.monotonic() - began_s > STALLED_S
+
+    def submit(self, work: Callable[[], None]) -> asyncio.Future[None]:
+        """Run `work` in the thread and return a future for its completion or exception."""
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._run, name="sync", daemon=True)
+            self._thread.start()
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._queue.put((future, work))
+        return future
+
+    def _run(self) -> None:
+        while True:
+            future, work = self._queue.get()
+            error = self._timed(work)
+            with contextlib.suppress(RuntimeError):  # The loop was closed in the meantime.
+                future.get_loop().call_soon_threadsafe(_finish, future, error)
+
+    def _timed(self, work: Callable[[], None]) -> OSError | None:
+        begins_s = self._began_s = time.monotonic()
+        error = _error_of(work)
+        self._began_s, self._ended_s = None, time.monotonic()
+        self._took_s = self._ended_s - begins_s
+        return error
+
+
+def _error_of(work: Callable[[], None]) -> OSError | None:
+    """Run `work` and return any exception as an OSError, so that no waiter hangs."""
+    try:
+        work()
+    except OSError as failure:
+        return failure
+    except Exception as failure:
+        return OSError(errno.EIO, f"{type(failure).__name__}: {failure}")
+    return None
+
+
+def _finish(future: asyncio.Future[None], error: OSError | None) -> None:
+    if future.cancelled():
+        return
+    if error is None:
+        future.set_result(None)
+    else:
+        future.set_exception(error)

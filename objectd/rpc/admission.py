@@ -1,0 +1,70 @@
+"""Admission rules for calls: free space reserves, range floors and possibly lost state."""
+
+from __future__ import annotations
+
+from core.limits import MIB
+from core.rpc.frame import Frame
+from objectd import wire
+from objectd.device import FULL_RESERVE_BYTES, Device
+from objectd.index.rows import RegisterRow
+
+SMALL_RECORD_BYTES = 512
+CHANGED_RECORD_BYTES = 4096
+CHANGE_RESERVE_BYTES = 4 * MIB  # Space that small updates must leave free for deletions.
+
+# Operations that do not require the index to contain every accepted record.
+_BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_STRETCHES, wire.PLACE_BLOB})
+
+# Operations by which a device takes part in a decision.
+_VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.NAMING})
+
+
+def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
+    """Return the free space that a record must leave on the disk.
+
+    Deletions may use the last free space, and updates may use more than additions. For example,
+    deleting a volume starts with a state update. Object versions are also removed by an update,
+    which shrinks the record.
+
+    A record that one replica accepted just before the others filled up must not block reads of that
+    name.
+    """
+    is_less = old is not None and (message.size < old.size or size < old.total_body_bytes)
+    if message.settles or is_less or (old is not None and size <= CHANGED_RECORD_BYTES):
+        return CHANGE_RESERVE_BYTES
+    return FULL_RESERVE_BYTES if size > SMALL_RECORD_BYTES else FULL_RESERVE_BYTES // 2
+
+
+def cannot_answer(device: Device, call: Frame) -> bool:
+    """Return True if the reply would depend on state the device may have lost."""
+    if device.behind:
+        return call.operation not in _BLOB_READS
+    if not device.state.doubt:
+        return False
+    return call.operation in _VOTES or _is_counted(call)
+
+
+def _is_counted(call: Frame) -> bool:
+    """Return True if a read counts as a replica's vote.
+
+    Calls that only compare replicas use ANY_CONFIG and do not count.
+    """
+    if call.operation == wire.READ:
+        return wire.decode_read(call.head).config != wire.ANY_CONFIG
+    if call.operation == wire.LIST:
+        return wire.decode_list(call.head).config != wire.ANY_CONFIG
+    if call.operation == wire.RANGES:
+        return wire.decode_ranges_call(call.head).counted
+    if call.operation == wire.STATS:
+        return any(
+            config != wire.ANY_CONFIG for config in wire.decode_stats_call(call.head).configs
+        )
+    return False
+
+
+def harmless(message: wire.Accept, floor: bytes) -> bool:
+    """Return True if a record may be stored at or below a floor.
+
+    It must be chosen, and be either a tombstone or held by a majority since the floor was raised.
+    """
+    return message.chosen and (bool(message.flags & wire.GONE) or message.floor >= floor)

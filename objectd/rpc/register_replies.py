@@ -1,0 +1,64 @@
+"""Replies that describe a stored register and carry its verified body."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from core.ballot import ZERO
+from core.rpc.frame import Frame
+from core.rpc.link import ServerConnection
+from objectd import wire
+from objectd.device import Device
+from objectd.index.rows import RegisterRow
+
+
+class RangeFence(NamedTuple):
+    """A range's floor (empty if none) and the device's generation when a row was read."""
+
+    floor: bytes
+    generation: int
+
+
+def range_fence_of(device: Device, range_id: bytes) -> RangeFence:
+    """Return the range floor and device generation to include in a register reply."""
+    floor = device.reclaim.floor(range_id)
+    return RangeFence(b"" if floor == ZERO else floor, device.generation.number)
+
+
+def encode_replica_state(row: RegisterRow, fence: RangeFence) -> bytes:
+    """Encode the reply head that describes a stored register."""
+    return wire.encode(
+        wire.ReplicaState(
+            row.ballot,
+            row.flags,
+            row.size,
+            row.expires_s,
+            row.digest,
+            row.summary_bytes,
+            row.meta_bytes,
+            row.inline_bytes,
+            *fence,
+        )
+    )
+
+
+def reply_verified(
+    device: Device,
+    connection: ServerConnection,
+    call: Frame,
+    row: RegisterRow,
+    *,
+    want: int,
+    told: RangeFence,
+    data: bytes,
+) -> None:
+    """Verify a whole body read from the log, then send the requested part."""
+    if wire.digest_of(data) != row.digest:
+        decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
+        message = decode(call.head)
+        device.damage.register(message.range_id, message.name, row)
+        connection.reply(call, wire.CORRUPT)
+        return
+    front = row.summary_bytes + row.meta_bytes
+    body = data if want == wire.WANT_ALL else data[:front]
+    connection.reply(call, wire.OK, encode_replica_state(row, told), body)

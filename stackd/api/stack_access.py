@@ -1,0 +1,94 @@
+"""Access rules for stack operations: credentials, stack state, ownership and hidden values."""
+
+from __future__ import annotations
+
+from core.api.call import ApiRequest
+from core.errors import Refused
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from stackd.admin_rights import is_closed
+from stackd.api import hidden_parameters, view
+from stackd.db import stacks
+from stackd.fault import (
+    StackFault,
+)
+from stackd.service import Service
+from stackd.template.definition import (
+    secrets_of,
+    without_secrets,
+)
+
+CHANGES = (stacks.CREATE, stacks.UPDATE)
+
+
+def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
+    """Return a stack export, masked if the stack hides values from the caller."""
+    is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
+    return exported if is_whole else view.masked(row, hidden_parameters.handed_over(exported))
+
+
+def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
+    """Return a 400 error for a stack update, with hidden values masked for the caller."""
+    is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
+    secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
+    return StackFault(400, error.code, without_secrets(error.message, secrets))
+
+
+def check_change(row: Row) -> bool:
+    """Return True if a create or update is in progress, which a new update supersedes.
+
+    Raises:
+        Fault: 400 if the stack is suspended, or 409 if another action is in progress.
+    """
+    is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
+    if not is_changed:
+        check_not_in_progress(row)
+    if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
+        text_ = "Updating a stack when it is suspended is not supported."
+        raise StackFault(400, "NotSupported", text_)
+    return is_changed
+
+
+def check_rights(call: ApiRequest) -> None:
+    """Raise Fault 403 for a trust or a credential with access rules.
+
+    A stack continues with full member rights, which a restricted credential must not grant.
+    """
+    identity = call.identity
+    if identity.access_limited or identity.trust_id:
+        text_ = (
+            "This stack operation is not allowed with a trust or with credentials that have "
+            "access rules."
+        )
+        raise StackFault(403, "Forbidden", text_)
+
+
+async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
+    """Make the caller the owner of the stack and all of its nested stacks.
+
+    An administrator from another project takes over only if the current owner has no role left in
+    the project.
+    """
+    if owner_columns := await new_owner_columns(service, db, call, row):
+        await rows.update_where(
+            db, stacks.TABLE, owner_columns, stacks.TABLE.c.root_id == row["root_id"]
+        )
+
+
+async def new_owner_columns(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
+    """Return the owner columns to set, or an empty dict if the owner stays."""
+    project_id = row["project_id"]
+    is_from_here = call.identity.project_id == project_id
+    if not is_from_here and await service.roles_of(db, project_id, row["user_id"]):
+        return {}
+    return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
+
+
+def check_not_in_progress(row: Row) -> None:
+    """Raise Fault 409 if an action is in progress, or 404 if the stack is deleted."""
+    if row["deleted_us"]:
+        raise stacks.absent(row["id"])
+    if row["status"] == stacks.IN_PROGRESS:
+        text_ = f"Stack {row['name']} already has an action ({row['action']}) in progress."
+        raise StackFault(409, "ActionInProgress", text_)

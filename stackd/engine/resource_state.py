@@ -1,0 +1,97 @@
+"""Predicates and filters on resource rows, used by the converge pass. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from core.sql.rows import Row
+from stackd.db.stacks import (
+    COMPLETE,
+    DELETE,
+    FAILED,
+    FORMER_NEEDS,
+    IN_PROGRESS,
+    REJECTED,
+    UPDATE,
+)
+from stackd.resources.registry import (
+    kind_of,
+)
+
+
+def needs_of(row: Row) -> set[str]:
+    """Return the names of the resources that must outlive `row` and its retired resources."""
+    return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
+
+
+def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
+    """Return the `dropped` attachments and associations that no other resource depends on.
+
+    A later nested stack may need their volume or address, and a rollback can create them again.
+    """
+    needed = {name for row in resources for name in needs_of(row)}
+    return [
+        row
+        for row in dropped
+        if kind_of(row["kind"], row["name"]).is_association
+        and row["deletion_policy"] == "Delete"
+        and row["name"] not in needed
+    ]
+
+
+def failures(resources: Iterable[Row], revision: int) -> list[Row]:
+    """Return the resources that failed in `revision`, or whose update it rejected."""
+    failed = []
+    for row in resources:
+        rejected_in, reason = row["data"].get(REJECTED, (None, ""))
+        if rejected_in == revision:
+            failed.append({**row, "reason": reason})
+        elif row["status"] == FAILED and row["revision"] == revision:
+            failed.append(row)
+    return failed
+
+
+def pause_reason(hook: str) -> str:
+    """Return the status reason of a resource that `hook` pauses."""
+    return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
+
+
+def waits(row: Row | None, revision: int) -> bool:
+    """Return True if a create or update hook still pauses a resource.
+
+    Such a resource does not need to be evaluated again.
+    """
+    data = {} if row is None else row["data"]
+    hook_marker = data.get("hook") or ["", 0]
+    return (
+        not hook_marker[0].endswith("-delete")
+        and hook_marker[1] == revision
+        and data.get("cleared") != hook_marker
+    )
+
+
+def is_converged(row: Row, revision: int) -> bool:
+    """Return True if a resource matches `revision`, so that its dependents can start."""
+    return row["status"] == COMPLETE and row["revision"] == revision and not waits(row, revision)
+
+
+def is_half_changed(row: Row) -> bool:
+    """Return True if an update failed on a resource that physically exists."""
+    return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
+
+
+def is_going(row: Row) -> bool:
+    """Return True if the deletion of a resource is in progress."""
+    return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
+
+
+def is_in_progress(row: Row | None, revision: int) -> bool:
+    """Return True if a resource has an operation that must finish first.
+
+    A resource that only waits can be redirected immediately by a new revision.
+    """
+    if row is None or row["status"] != IN_PROGRESS:
+        return False
+    if row["action"] == DELETE:
+        return True
+    return row["revision"] == revision or not kind_of(row["kind"], row["name"]).only_waits

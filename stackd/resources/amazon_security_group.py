@@ -1,0 +1,117 @@
+"""`AWS::EC2::SecurityGroup` and its ingress and egress rule types."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from stackd.fault import TemplateFault
+from stackd.resources import network
+from stackd.resources.amazon import TAGS, Translated, name_and_tags, parts
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    replacing,
+    texts,
+)
+
+RULE = ("IpProtocol", "FromPort", "ToPort", "CidrIp", "CidrIpv6", "Description")
+OTHERS = {
+    "ingress": ("SourceSecurityGroupId", "SourceSecurityGroupName"),
+    "egress": ("DestinationSecurityGroupId",),
+}
+
+
+def rule_of(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
+    """Convert an EC2 security group rule to native properties."""
+    rule: dict[str, Any] = {"direction": direction}
+    protocol = str(aws_rule.get("IpProtocol", "-1"))
+    if protocol != "-1":
+        # In EC2, 0 is one protocol. In Neutron, it would allow all of them.
+        is_zero = set(protocol) == {"0"} or protocol.lower() == "ip"
+        rule["protocol"] = "hopopt" if is_zero else protocol
+        for name, native_name in (("FromPort", "port_range_min"), ("ToPort", "port_range_max")):
+            if aws_rule.get(name) is not None and str(aws_rule[name]) != "-1":
+                rule[native_name] = aws_rule[name]
+    rule["ethertype"] = "IPv6" if aws_rule.get("CidrIpv6") else "IPv4"
+    if prefix := aws_rule.get("CidrIpv6") or aws_rule.get("CidrIp"):
+        rule["remote_ip_prefix"] = prefix
+    if aws_rule.get("Description"):
+        rule["description"] = aws_rule["Description"]
+    # Heat uses the ingress names for both directions.
+    names = (*OTHERS[direction], *OTHERS["ingress"])
+    if other := next((aws_rule[name] for name in names if aws_rule.get(name)), None):
+        rule["remote_group"] = other
+    return rule
+
+
+class SecurityGroup(Translated):
+    """AWS::EC2::SecurityGroup: a security group with its rules."""
+
+    native = network.SecurityGroup()
+    properties: ClassVar = {
+        "GroupDescription": Property(required=True, change=IN_PLACE),
+        "GroupName": Property(change=IN_PLACE),
+        "VpcId": Property(change=REPLACE),
+        "SecurityGroupIngress": Property("list", default=[], change=IN_PLACE),
+        "SecurityGroupEgress": Property("list", default=[], change=IN_PLACE),
+        "Tags": TAGS,
+    }
+    attributes: ClassVar = {"GroupId": "", "Id": "", "VpcId": ""}
+
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        rules = []
+        for direction, name in (
+            ("ingress", "SecurityGroupIngress"),
+            ("egress", "SecurityGroupEgress"),
+        ):
+            for aws_rule in values[name] or ():
+                rule = rule_of(
+                    parts(aws_rule, (*RULE, *OTHERS["ingress"], *OTHERS[direction]), name),
+                    direction,
+                )
+                if other := rule.pop("remote_group", None):
+                    rule |= {"remote_mode": "remote_group_id", "remote_group_id": other}
+                rules.append(rule)
+        called = values["GroupName"] or name_and_tags(values).get("name")
+        native_properties = {"description": values["GroupDescription"], "rules": rules}
+        return native_properties | ({"name": called} if called else {})
+
+    def map_attributes(
+        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        del native_attributes
+        return {"GroupId": task.id, "Id": task.id, "VpcId": task.properties["VpcId"] or ""}
+
+
+class SecurityGroupIngress(Translated):
+    """AWS::EC2::SecurityGroupIngress: an inbound security group rule."""
+
+    native = network.SecurityGroupRule()
+    direction: ClassVar = "ingress"
+    properties: ClassVar = {
+        "GroupId": Property(change=REPLACE, refers="security_group"),
+        "GroupName": Property(change=REPLACE, refers="security_group", alias_of="GroupId"),
+        **replacing(texts(*RULE, *OTHERS["ingress"])),
+        "Description": Property(change=UNSUPPORTED),
+    }
+
+    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        group = values.get("GroupId") or values.get("GroupName")
+        if not group:
+            raise TemplateFault("GroupId is required")
+        return {"protocol": "", **rule_of(values, self.direction), "security_group": group}
+
+
+class SecurityGroupEgress(SecurityGroupIngress):
+    """AWS::EC2::SecurityGroupEgress: an outbound security group rule."""
+
+    direction: ClassVar = "egress"
+    properties: ClassVar = {
+        "GroupId": Property(required=True, change=REPLACE),
+        **replacing(texts(*RULE, *OTHERS["egress"])),
+        "Description": Property(change=UNSUPPORTED),
+    }

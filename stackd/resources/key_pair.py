@@ -1,0 +1,85 @@
+"""The `OS::Nova::KeyPair` resource type."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any, ClassVar
+
+from computed.guest import keypairs
+from core.errors import NotFound
+from stackd.resources.base import (
+    REPLACE,
+    Property,
+    ResourceContext,
+    not_built,
+)
+from stackd.resources.nova_api import BASE, TYPED
+from stackd.resources.rest_resource import ApiKind
+
+CERTIFICATE = "x509"  # Key pair type with which Windows encrypts its password.
+
+
+class KeyPair(ApiKind):
+    """OS::Nova::KeyPair."""
+
+    path, singular = f"{BASE}/os-keypairs", "keypair"
+    properties: ClassVar = {
+        "name": Property(required=True, change=REPLACE),
+        "public_key": Property(change=REPLACE),
+        "save_private_key": Property("boolean", default=False, change=REPLACE),
+        "type": Property(allowed=("ssh", CERTIFICATE), change=REPLACE),
+        **not_built("user"),
+    }
+    attributes: ClassVar = {
+        "public_key": "",
+        "private_key": "available if the key was generated and saved",
+    }
+
+    async def prepare(self, task: ResourceContext) -> None:
+        """Generate a key pair if the template provides no public key."""
+        if not task.properties["public_key"]:
+            make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
+            if task.properties["type"] == CERTIFICATE:
+                now = datetime.fromtimestamp(now_s, UTC)
+                make = partial(keypairs.generate_certificate, task.stack["user_id"], now)
+            pair = await task.service.env.offload(make)
+            task.data |= {"public_key": pair.public, "private_key": pair.private}
+
+    async def create(self, task: ResourceContext) -> str:
+        """Create the key pair and return its name, which serves as its ID."""
+        properties = task.properties
+        public = task.data.pop("public_key", properties["public_key"])
+        if not properties["save_private_key"]:
+            task.data.pop("private_key", None)
+        body = {
+            "name": properties["name"],
+            "public_key": public,
+            "type": properties["type"] or "ssh",
+        }
+        reply = await task.ask("POST", self.path, {self.singular: body}, version=TYPED)
+        key_pair = reply[self.singular]
+        task.data["user_id"] = task.stack["user_id"]
+        return str(key_pair["name"])
+
+    async def adopt(self, task: ResourceContext) -> str:
+        """Adopt the key pair as the adopting user's, ignoring any supplied owner."""
+        task.data["user_id"] = task.stack["user_id"]
+        return await super().adopt(task)
+
+    async def remove(self, task: ResourceContext) -> None:
+        """Delete the key pair only if the current stack owner created it.
+
+        A different owner may have an unrelated key pair with the same name.
+        """
+        if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
+            raise NotFound("NotFound", "the key pair belongs to another user")
+        await super().remove(task)
+
+    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+        """Return the public key and, if it was saved, the private key."""
+        key_pair = await self.seen(task)
+        return {
+            "public_key": key_pair["public_key"],
+            "private_key": task.data.get("private_key", ""),
+        }

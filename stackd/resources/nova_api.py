@@ -1,0 +1,20 @@
+"""Nova API path, microversions and flavor lookup for the `OS::Nova::*` resource types."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from stackd.resources.base import (
+    ResourceContext,
+)
+
+BASE = "/compute/v2.1"
+TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
+# Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
+# personality files.
+NEWER = "compute 2.67"
+
+
+async def flavor(task: ResourceContext, name: Any) -> str:
+    """Return the ID of the flavor with the given ID or name."""
+    return await task.find(f"{BASE}/flavors", "flavors", name)

@@ -1,0 +1,45 @@
+"""The `OS::Nova::ServerGroup` resource type."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from core.errors import Refused
+from stackd.resources.base import (
+    REPLACE,
+    Property,
+    ResourceContext,
+)
+from stackd.resources.nova_api import BASE, RULED
+from stackd.resources.rest_resource import ApiKind
+
+
+class ServerGroup(ApiKind):
+    """OS::Nova::ServerGroup."""
+
+    path, singular = f"{BASE}/os-server-groups", "server_group"
+    properties: ClassVar = {
+        "name": Property(change=REPLACE),
+        "policies": Property(
+            "list",
+            default=["anti-affinity"],
+            allowed=("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"),
+            change=REPLACE,
+        ),
+        "rules": Property(
+            "map", parts={"max_server_per_host": Property("integer", least=1)}, change=REPLACE
+        ),
+    }
+
+    async def create(self, task: ResourceContext) -> str:
+        """Create the group with exactly one policy and optional rules."""
+        properties = task.properties
+        if len(properties["policies"]) != 1:
+            raise Refused("Refused", "a group must have exactly one policy")
+        body = {
+            "name": properties["name"] or task.generated_name(),
+            "policy": properties["policies"][0],
+        }
+        body |= {"rules": properties["rules"]} if properties["rules"] else {}
+        response = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
+        return str(response[self.singular]["id"])

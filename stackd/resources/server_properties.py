@@ -1,0 +1,149 @@
+"""Property schemas, values and conversions for the `OS::Nova::Server` resource type."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from core.errors import Refused
+from core.sql.rows import Row
+from stackd.resources.base import (
+    NEEDED_TEXT,
+    Property,
+    ResourceContext,
+    texts,
+)
+from stackd.resources.network import BASE as NETWORKS
+from stackd.resources.network import OF_PORT
+from stackd.template.resolver import UNKNOWN
+
+CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
+REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
+KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
+# All map to Ringstack's own transport.
+TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
+
+
+INTERFACE = {
+    **texts("fixed_ip", "floating_ip", "tag"),
+    **{name: Property(refers=name) for name in ("port", "network", "subnet")},
+    "uuid": Property(refers="network", alias_of="network"),
+    "allocate_network": Property(allowed=("none", "auto")),
+    "port_extra_properties": Property("map", parts=OF_PORT),
+}
+OLD_DISK = {
+    "device_name": NEEDED_TEXT,
+    **texts("volume_id", "snapshot_id"),
+    "volume_size": Property("integer"),
+    "delete_on_termination": Property("boolean"),
+}
+DISK = {
+    **OLD_DISK,
+    **texts("device_name", "device_type", "disk_bus"),
+    **{name: Property(refers=name) for name in ("image", "volume_type")},
+    "image_id": Property(refers="image", alias_of="image"),
+    **dict.fromkeys(("boot_index", "swap_size", "ephemeral_size"), Property("integer")),
+    "ephemeral_format": Property(allowed=("ext2", "ext3", "ext4", "xfs", "ntfs")),
+}
+
+
+class NetworkSpec(NamedTuple):
+    """The requested location of an interface, as IDs. Empty fields match anything."""
+
+    port: str = ""
+    network: str = ""
+    subnet: str = ""
+    address: str = ""
+
+    def holds(self, interface: Row) -> bool:
+        """Return True if `interface` matches this specification. Pure."""
+        if self.port:
+            return bool(interface["port_id"] == self.port)
+        addresses = interface["fixed_ips"]
+        return (
+            self.network in {"", interface["net_id"]}
+            and (
+                not self.subnet
+                or any(fixed_ip["subnet_id"] == self.subnet for fixed_ip in addresses)
+            )
+            and (
+                not self.address
+                or any(fixed_ip["ip_address"] == self.address for fixed_ip in addresses)
+            )
+        )
+
+
+async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
+    """Resolve the names in one entry of a server's `networks` to IDs.
+
+    Raises:
+        NotFound: The port, network or subnet does not exist.
+        Refused: The entry names no port, network or subnet.
+    """
+    if entry.get("port"):
+        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", entry["port"]))
+    name, subnet = entry.get("network") or entry.get("uuid"), entry.get("subnet")
+    if not name and not subnet:
+        raise Refused("NoNetwork", "an interface needs a port, a network or a subnet")
+    if subnet:
+        subnet = await task.find(f"{NETWORKS}/subnets", "subnets", subnet)
+    if name:
+        network = await task.find(f"{NETWORKS}/networks", "networks", name)
+    else:
+        response = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
+        network = str(response["subnet"]["network_id"])
+    return NetworkSpec("", network, subnet or "", str(entry.get("fixed_ip") or ""))
+
+
+def creates_volumes(properties: Mapping[str, Any]) -> bool:
+    """Return True if the server creates volumes that are not stack resources. Pure."""
+    lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
+    others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
+    return any(
+        not any(map(mapping.get, others)) for mappings in lists for mapping in mappings or ()
+    )
+
+
+def is_port(entry: Mapping[str, Any]) -> bool:
+    """Return True if a `networks` entry is certain to use a port.
+
+    An unresolved port may turn out to be empty if the entry also names a network or subnet.
+    """
+    may_be_none = entry.get("port") is UNKNOWN and any(
+        map(entry.get, ("network", "uuid", "subnet"))
+    )
+    return bool(entry.get("port")) and not may_be_none
+
+
+def allocated(networks: Sequence[Mapping[str, Any]]) -> Any:
+    """Return the `allocate_network` value, or an empty string if none is set."""
+    return next(
+        (entry["allocate_network"] for entry in networks if entry.get("allocate_network")), ""
+    )
+
+
+def is_fixed(*networks: Any) -> bool:
+    """Return True if an interface uses a setting that applies only at creation."""
+    entries = [
+        entry
+        for network_list in networks
+        if isinstance(network_list, list)
+        for entry in network_list
+        if isinstance(entry, dict)
+    ]
+    return any(entry.get("allocate_network") == "auto" or entry.get("tag") for entry in entries)
+
+
+def as_texts(mapping: Mapping[str, Any] | None) -> dict[str, str]:
+    """Return a copy of `mapping` with non-string values encoded as JSON."""
+    return {
+        str(name): value if isinstance(value, str) else json.dumps(value)
+        for name, value in (mapping or {}).items()
+    }
+
+
+def encoded(text: str) -> str:
+    """Return `text` encoded as base64."""
+    return base64.b64encode(text.encode()).decode()

@@ -1,0 +1,275 @@
+"""The resolver that evaluates intrinsic functions, with its placeholders and size budget. Pure.
+
+Values from a resource that does not exist yet are UNKNOWN, and so is everything derived from them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from stackd.fault import Placeholder, TemplateFault
+from stackd.template.hot import nearest
+
+RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
+STEP_CHARS = 400  # Fixed cost added for each function result.
+DECODED_CHARS = 4  # Decoding this many JSON characters costs as much as generating one.
+
+
+class Unknown(Placeholder):
+    """Placeholder for a value that is known only once a resource exists."""
+
+    def __repr__(self) -> str:
+        return "<known later>"
+
+
+UNKNOWN = Unknown()
+
+
+def has_unknown(value: Any) -> bool:
+    """Return True if `value` is or contains UNKNOWN."""
+    if isinstance(value, dict):
+        return any(map(has_unknown, value.values()))
+    return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
+
+
+Evaluate = Callable[
+    [str, Any, str], Any
+]  # Takes an expression, its data and its template path. See `stackd.template.yaql_client`.
+
+
+class Scope(Protocol):
+    """The lookups that intrinsic functions need from a template."""
+
+    version: str
+    evaluate: Evaluate
+
+    def parameter(self, name: str) -> Any:
+        """Return a parameter's value, or raise TemplateFault if it has none."""
+        ...
+
+    def reference(self, name: str) -> Any:
+        """Return a resource's reference, or UNKNOWN if it does not exist yet.
+
+        Raises:
+            TemplateFault: The template has no such resource.
+        """
+        ...
+
+    def attribute(self, name: str, path: Sequence[Any]) -> Any:
+        """Return the resource attribute at `path`, or all attributes if `path` is empty."""
+        ...
+
+    def file(self, name: str) -> str:
+        """Return the text of a file sent with the template, or raise TemplateFault."""
+        ...
+
+    def condition(self, name: str) -> bool:
+        """Evaluate a named condition, or raise TemplateFault if it is invalid."""
+        ...
+
+    def facade(self, name: str) -> Any:
+        """Return a setting of the parent resource that this stack implements.
+
+        `name` is `metadata`, `deletion_policy` or `update_policy`.
+        """
+        ...
+
+    def has_parameter(self, name: str) -> bool:
+        """Return True if `name` belongs to a parameter and not to a resource."""
+        ...
+
+    def mapping(self, name: str) -> Any:
+        """Return one of the template's mappings, or raise TemplateFault."""
+        ...
+
+    def imported(self, name: str) -> Any:
+        """Return the value that another stack exports as `name`, or raise TemplateFault."""
+        ...
+
+
+Function = Callable[["Resolver", Any, str], Any]
+
+
+class TemplateVersion(NamedTuple):
+    """The functions and syntax rules of one template version.
+
+    Attributes:
+        functions: Intrinsic functions by name.
+        conditions: Condition functions by name.
+        is_missing: Returns True for a function name that this version lacks and must reject.
+        names_in: Yields the names that a value refers to.
+    """
+
+    functions: Mapping[str, Function]
+    conditions: Mapping[str, Function]
+    is_missing: Callable[[str], bool]
+    names_in: Callable[[Any], Iterator[str]]
+
+
+class Resolver:
+    """Evaluator of intrinsic functions in one scope."""
+
+    def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
+        self.scope = scope
+        self._dialect = dialect
+        self.chars = 0
+
+    def value(self, raw: Any, location: str) -> Any:
+        """Return `raw` with all functions resolved, or raise TemplateFault."""
+        if isinstance(raw, dict):
+            function = self.function(raw, location)
+            if function is not None:
+                name, argument = next(iter(raw.items()))
+                return self.bounded(function(self, argument, f"{location}.{name}"), location)
+            resolved_map = {
+                name: self.value(item, f"{location}.{name}") for name, item in raw.items()
+            }
+            return {name: item for name, item in resolved_map.items() if item is not NOTHING}
+        if isinstance(raw, list):
+            resolved_list = [self.value(item, f"{location}[{at}]") for at, item in enumerate(raw)]
+            return [item for item in resolved_list if item is not NOTHING]
+        return raw
+
+    def function(self, raw: Mapping[str, Any], location: str) -> Function | None:
+        """Return the function that `raw` calls, or None if it is plain data.
+
+        Raises:
+            TemplateFault: The function was removed in this template version.
+        """
+        if len(raw) != 1:
+            return None
+        name = next(iter(raw))
+        if self._dialect.is_missing(name):
+            text = (
+                f'the function "{name}" is not available in template version {self.scope.version}'
+            )
+            raise TemplateFault(text, location)
+        return self._dialect.functions.get(
+            name
+        )  # A function of a later version is plain data in earlier versions.
+
+    def bounded(self, result: Any, location: str) -> Any:
+        """Charge `result` to the size budget and return it.
+
+        Functions can turn a small input into a huge output.
+
+        Raises:
+            TemplateFault: The budget is exceeded.
+        """
+        self.count(STEP_CHARS + weight(result), location)
+        return result
+
+    def count(self, chars: int, location: str) -> None:
+        """Charge `chars` to the size budget, and raise TemplateFault if it is exceeded."""
+        self.chars += chars
+        if self.chars > RESULT_CHARS_MAX:
+            raise TemplateFault("the template's functions produce too much data", location)
+
+    def text(self, raw: Any, location: str) -> Any:
+        """Resolve a value and convert it to a string."""
+        resolved = self.value(raw, location)
+        return UNKNOWN if has_unknown(resolved) else as_text(resolved, location)
+
+    def items(self, raw: Any, location: str) -> Any:
+        """Resolve a value that must be a list. Null counts as an empty list."""
+        resolved = self.value(raw, location)
+        if resolved is None or resolved is NOTHING:
+            return []
+        if resolved is not UNKNOWN and not isinstance(resolved, list):
+            raise TemplateFault("expected a list", location)
+        return resolved
+
+    def holds(self, raw: Any, place: str) -> bool:
+        """Evaluate a condition: a condition name, a boolean or a condition function."""
+        if isinstance(raw, bool):
+            return raw
+        if isinstance(raw, str):
+            return self.scope.condition(raw)
+        if isinstance(raw, dict) and len(raw) == 1:
+            name, argument = next(iter(raw.items()))
+            condition_functions = self._dialect.conditions
+            if name in condition_functions:
+                return bool(condition_functions[name](self, argument, f"{place}.{name}"))
+            if name == "get_param":
+                return bool(self.value(raw, place))
+            text = f'"{name}" cannot be used in a condition{nearest(name, condition_functions)}'
+            raise TemplateFault(text, place)
+        raise TemplateFault("the value is not a valid condition", place)
+
+
+class Nothing(Placeholder):
+    """Placeholder for a value that `if` omits from the enclosing list or map."""
+
+
+NOTHING = Nothing()
+
+
+def as_text(value: Any, location: str) -> str:
+    """Convert a value to a string, or raise TemplateFault if that is impossible."""
+    if value is None:
+        return ""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, (bool, int, float)):
+        return str(value)
+    if isinstance(value, (dict, list)):
+        return json.dumps(value, sort_keys=True)
+    raise TemplateFault("the value cannot be converted to a string", location)
+
+
+def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = ()) -> list[Any]:
+    """Return a function's named arguments in order, without resolving them.
+
+    Raises:
+        TemplateFault: An argument is missing or unknown.
+    """
+    if not isinstance(value, dict):
+        raise TemplateFault(f"it needs {', '.join(names)}", location)
+    for name in value:
+        if name not in names and name not in optional:
+            raise TemplateFault(
+                f'"{name}" is not one of {", ".join((*names, *optional))}', location
+            )
+    missing = [name for name in names if name not in value]
+    if missing:
+        raise TemplateFault(f'"{missing[0]}" is missing', location)
+    return [value.get(name) for name in (*names, *optional)]
+
+
+def weight(value: Any) -> int:
+    """Estimate the JSON size of `value`, counting shared parts at each occurrence."""
+    waiting, size = [value], 0
+    while waiting and size <= RESULT_CHARS_MAX:
+        item = waiting.pop()
+        size += 1 + (len(item) if isinstance(item, str) else 0)
+        if isinstance(item, dict):
+            waiting += (*item, *item.values())
+        elif isinstance(item, list):
+            waiting += item
+    return size
+
+
+def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) -> Any:
+    """Return the part of `value` at a path of keys and indexes, or None.
+
+    Strings on the path are decoded as JSON, and the cost is charged to `count` (see
+    `Resolver.count`).
+    """
+    for step in path:
+        if value is UNKNOWN:
+            return UNKNOWN
+        if isinstance(value, str):
+            count(len(value) // DECODED_CHARS, str(step))
+            try:
+                value = msgspec.json.decode(value)
+            except msgspec.MsgspecError:
+                return None
+        try:
+            value = value[int(step)] if isinstance(value, list) else value[step]
+        except (KeyError, IndexError, ValueError, TypeError):
+            return None
+    return value

@@ -1,0 +1,149 @@
+"""Register addresses and records, and their conversion to and from the replica wire format."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from core import limits
+from core.ballot import ZERO
+from core.errors import Refused
+from objectd import wire
+from store import envelope as envelopes
+from store.envelope import NIL, Envelope
+from store.propose import QuorumValue
+
+RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
+
+
+class Register(NamedTuple):
+    """Address of a register."""
+
+    range_id: bytes
+    name: bytes
+    stage: int
+
+
+class Stored(NamedTuple):
+    """A confirmed record. `record` is msgpack nil for a tombstone or absent register."""
+
+    ballot: bytes
+    flags: int
+    record: bytes
+    inline: bytes
+    summary: bytes = b""
+    size: int = 0
+    expires_s: int = 0
+
+    @property
+    def exists(self) -> bool:
+        """Whether the register has a record that is not a tombstone."""
+        return self.record != NIL
+
+
+class NewRecord(NamedTuple):
+    """The value that a mutation stores.
+
+    A `record` of NIL creates a tombstone. `stamp` is the lowest generation in which its newly
+    referenced blobs were written or touched.
+    """
+
+    record: bytes
+    summary: bytes = b""
+    inline: bytes = b""
+    flags: int = 0
+    size: int = 0
+    expires_s: int = 0
+    stamp: int = wire.NOTHING_NEW
+
+
+class Mutated(NamedTuple):
+    """Outcome of a mutation: the previous value and the current ballot.
+
+    `new` is None if `decide` kept the record. `certain` is False if an earlier attempt of this
+    request took effect, in which case `before` may be its result.
+    """
+
+    before: Stored
+    ballot: bytes
+    new: NewRecord | None
+    certain: bool = True
+
+
+ABSENT = Stored(ZERO, 0, NIL, b"")
+Decide = Callable[[Stored], NewRecord | None]
+
+
+def accept_head(
+    register: Register,
+    basis: int,
+    ballot: bytes,
+    *,
+    new: NewRecord,
+    body: bytes,
+    lone: bool = False,
+    settles: bool = False,
+) -> bytes:
+    """Encode the header of an accept request."""
+    summary_bytes = len(new.summary)
+    return wire.encode(
+        wire.Accept(
+            register.range_id,
+            register.name,
+            ballot,
+            new.flags | (wire.GONE if new.record == NIL else 0),
+            new.size,
+            new.expires_s,
+            wire.digest_of(body),
+            summary_bytes,
+            len(body) - summary_bytes - len(new.inline),
+            basis=basis,
+            stamp=new.stamp,
+            alone=lone and bool(new.inline),
+            settles=settles,
+        )
+    )
+
+
+def same(current: Stored) -> NewRecord:
+    """Return a NewRecord that stores the current value again."""
+    return NewRecord(
+        current.record,
+        current.summary,
+        current.inline,
+        current.flags,
+        current.size,
+        current.expires_s,
+    )
+
+
+def envelope_of(value: QuorumValue) -> Envelope:
+    """Decode the envelope (lineage and record) of a quorum value."""
+    start = value.held.summary_bytes
+    envelope = envelopes.unseal(value.body[start : start + value.held.meta_bytes])
+    return envelopes.raised(envelope, value.floor) if value.floor else envelope
+
+
+def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
+    """Convert a quorum value and its envelope to a Stored record."""
+    state = value.held
+    if state.ballot == ZERO:
+        return ABSENT
+    end = state.summary_bytes + state.meta_bytes
+    return Stored(
+        state.ballot,
+        state.flags,
+        bytes(envelope.record),
+        bytes(value.body[end:]),
+        bytes(value.body[: state.summary_bytes]),
+        state.size,
+        state.expires_s,
+    )
+
+
+def check_size(new: NewRecord, body: bytes) -> None:
+    """Raise Refused("RecordTooLarge") if the record exceeds the replicas' limits."""
+    if len(new.summary) > wire.SUMMARY_BYTES_MAX or len(body) > RECORD_BYTES_MAX:
+        raise Refused(
+            "RecordTooLarge", "the metadata of this object and its older versions is too large"
+        )
