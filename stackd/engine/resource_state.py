@@ -1,4 +1,4 @@
-"""Predicates and filters on resource rows, used by the converge pass. Pure."""
+"""Predicates and filters on resource rows, used by the converge pass."""
 
 from __future__ import annotations
 

@@ -332,7 +332,7 @@ def test_power_loss_keeps_synced_data() -> None:
             await asyncio.sleep(0)
             disk.dead = True
             platter.crash()
-            with pytest.raises(OSError, match="gone"):
+            with pytest.raises(OSError, match="has exited"):
                 await late
 
         run_virtually(work)

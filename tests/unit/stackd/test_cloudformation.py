@@ -149,7 +149,7 @@ def test_functions_match_aws_documentation(value: str, answer: Any) -> None:
         ("!FindInMap [Map, a, b]", "no mapping"),
         ("!ImportValue away", "No export named away found."),
         ("!Cidr [10.0.0.0/30, 9, 1]", "too small for the requested number"),
-        ("!Transform {Name: AWS::Include}", "not built"),
+        ("!Transform {Name: AWS::Include}", "not supported"),
         ("!Joyn [a, [b]]", "Fn::Joyn"),
     ],
 )
@@ -163,7 +163,10 @@ def test_invalid_function_calls_are_rejected(value: str, error: str) -> None:
     [
         ({"Resources": {}}, "At least one Resources member"),
         ({"Resources": {"a-b": {"Type": "x"}}}, "non alphanumeric"),
-        ({"Resources": ONE, "Transform": "AWS::Serverless-2016-10-31"}, "Transform is not built"),
+        (
+            {"Resources": ONE, "Transform": "AWS::Serverless-2016-10-31"},
+            "Transform is not supported",
+        ),
         ({"Resources": ONE, "Resource": {}}, "did you mean Resources"),
         ({"Resources": {"A": {"Type": "x", "Properties": {"a": {"Ref": "B"}}}}}, '"B"'),
         ({"Resources": {"A": {"Type": "x", "CreationPolicy": {"a": 1}}}}, "CreationPolicy"),

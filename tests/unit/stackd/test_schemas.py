@@ -41,7 +41,7 @@ def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("one", "words"),
     [
-        (resource("OS::Neutron::Net", qos_policy="gold"), "qos_policy is not built"),
+        (resource("OS::Neutron::Net", qos_policy="gold"), "qos_policy is not supported"),
         (resource("OS::Neutron::Port"), "network or network_id not assigned"),
         (resource("OS::Neutron::Port", network="a", network_id="b"), "at the same time"),
         (
@@ -56,7 +56,7 @@ def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
         (resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL"), "ZAQAR"),
         (
             resource("OS::Heat::SoftwareConfig", inputs=[{"name": "a", "replace_on_change": True}]),
-            "replace_on_change is not built",
+            "replace_on_change is not supported",
         ),
         (server(networks=[{"port": "p"}], security_groups=["web"]), "at the same time"),
         (server(networks=[{"allocate_network": "none"}, {"network": "a"}]), "allocate_network"),

@@ -76,7 +76,9 @@ def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarn
 
 def test_cloudformation_validation_rejects_instead_of_warning(site: OrchestrationHarness) -> None:
     template = json.dumps({"Resources": {"One": {"Type": "AWS::RDS::DBInstance"}}})
-    assert "not built" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
+    assert (
+        "not supported" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
+    )
 
 
 def test_no_type_is_both_supported_and_unsupported() -> None:
