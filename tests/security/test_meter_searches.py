@@ -65,7 +65,7 @@ def test_project_waits_only_for_its_own_searches(site: MeterSite) -> None:
         async with searches.read(site.database):
             await asyncio.create_task(search("modest"))
             searches.most_s = 0
-            with pytest.raises(Unavailable, match="too long"):
+            with pytest.raises(Unavailable, match="timed out"):
                 await asyncio.create_task(search("greedy"))
 
     site.run(work())
