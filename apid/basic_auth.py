@@ -22,12 +22,12 @@ from core.auth.identity import Identity
 from core.errors import Unavailable
 from core.http.server import Request
 
-REMEMBERED_US = (
+CACHE_TTL_US = (
     # How long a verified secret is cached to avoid rehashing it. Its token is still validated on
     # every request.
     60_000_000
 )
-REMEMBERED_MAX = 1000
+CACHE_MAX = 1000
 
 
 def basic_authenticator(authority: Service, by_token: Authenticate) -> Authenticate:
@@ -46,8 +46,8 @@ def basic_authenticator(authority: Service, by_token: Authenticate) -> Authentic
             token = tokens.sealed(
                 authority, await tokens.identity_for(authority, db, proof, Scope())
             )
-        remembered[key] = authority.now_us() + REMEMBERED_US, token
-        while len(remembered) > REMEMBERED_MAX:
+        remembered[key] = authority.now_us() + CACHE_TTL_US, token
+        while len(remembered) > CACHE_MAX:
             remembered.popitem(last=False)
         return token
 

@@ -52,13 +52,13 @@ async def compose(
     network_service = await network.open_networks(authority, installation, config, callbacks)
     image_service = await image.open_images(authority, remote, installation, config, callbacks)
     image_api = ImageAPI(image_service.library)
-    block_service = await block_storage.open_blocks(
+    block_service = await block_storage.open_block_storage(
         authority, remote, installation, config, image_api, callbacks
     )
     below = compute.ComputeDependencies(
         network_service.api, block_service.api, image_api, local, callbacks
     )
-    compute_service = await compute.open_servers(authority, remote, installation, config, below)
+    compute_service = await compute.open_compute(authority, remote, installation, config, below)
     stack_service = await orchestration.open_stacks(authority, installation, config, local)
     telemetry = await meters.open_meters(authority, remote, installation, config, local)
     apps = [

@@ -12,10 +12,10 @@ from typing import cast
 import uvloop
 
 BODY = b"x" * 4096
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY
+RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY
 
 
-class Bare(asyncio.Protocol):
+class NoopProtocol(asyncio.Protocol):
     """One connection. A request split across packets is answered when its end arrives."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -24,12 +24,12 @@ class Bare(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Send the response when the request's headers are complete."""
         if data.endswith(b"\r\n\r\n"):
-            self._transport.write(ANSWER)
+            self._transport.write(RESPONSE)
 
 
 async def serve(port: int) -> None:
     """Serve until the process ends."""
-    server = await asyncio.get_running_loop().create_server(Bare, "127.0.0.1", port)
+    server = await asyncio.get_running_loop().create_server(NoopProtocol, "127.0.0.1", port)
     await server.serve_forever()
 
 

@@ -102,7 +102,7 @@ def check_tools() -> None:
 
 
 @contextmanager
-def floors(root: Path, size: int) -> Iterator[list[Server]]:
+def start_baselines(root: Path, size: int) -> Iterator[list[Server]]:
     """Start the baseline servers, qemu-nbd and nbdkit, on local files."""
     with ExitStack() as stack:
         servers = []
@@ -177,14 +177,14 @@ def measure(
         for _ in range(rounds):
             for server in servers:
                 announce(f"{case.title}: {server.name}")
-                results[server.name].append(_measured(server, case, size, seconds, scratch))
+                results[server.name].append(_run_case(server, case, size, seconds, scratch))
         lines += [
             sorted(runs, key=lambda line: line.rate)[len(runs) // 2] for runs in results.values()
         ]
     return lines, {server.name: memory_bytes(server.pids) for server in servers if server.pids}
 
 
-def _measured(server: Server, case: Case, size: int, seconds: float, scratch: Path) -> Line:
+def _run_case(server: Server, case: Case, size: int, seconds: float, scratch: Path) -> Line:
     """Run one case on one server."""
     os.sync()  # Otherwise the previous server's dirty pages would be flushed during this run.
     before = cpu_seconds(server.pids)

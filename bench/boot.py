@@ -49,7 +49,7 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
         flavor = await _flavor(cloud, size_gb)
         image = await _larger(cloud, guest, size_gb)
         try:
-            times = [await _once(cloud, image, flavor, network) for _ in range(count)]
+            times = [await _boot_and_delete(cloud, image, flavor, network) for _ in range(count)]
         finally:
             await cloud.call("DELETE", f"{COMPUTE}/flavors/{flavor}")
             await cloud.call("DELETE", f"{IMAGES}/{image}")
@@ -67,7 +67,7 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
 
 
 async def _id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
-    resource = await cloud.named(path, kind, name)
+    resource = await cloud.find_by_name(path, kind, name)
     if resource is None:
         raise NotFound("NoSuchThing", f"{name} was not found in the cloud's {kind}")
     return str(resource["id"])
@@ -102,7 +102,9 @@ async def _flavor(cloud: OpenStack, disk_gb: int) -> str:
     return str(body["flavor"]["id"])
 
 
-async def _once(cloud: OpenStack, image: str, flavor: str, network: str) -> tuple[float, float]:
+async def _boot_and_delete(
+    cloud: OpenStack, image: str, flavor: str, network: str
+) -> tuple[float, float]:
     """Boot and delete one server, and return both durations in seconds."""
     attributes = {
         "name": "bench",

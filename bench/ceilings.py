@@ -21,7 +21,7 @@ import xxhash
 
 from bench import load
 from bench.client import S3Client
-from bench.connection import Answer, Failed
+from bench.connection import Failed, Response
 from bench.figure import MIB, Ceilings
 from bench.peer_swift import free_ports
 
@@ -42,7 +42,7 @@ def measure(directory: Path, *, seconds: float = 0.5) -> Ceilings:
             digest_speed(hashlib.md5, seconds),
             digest_speed(hashlib.sha256, seconds),
             digest_speed(xxhash.xxh3_128, seconds),
-            bare_answers(seconds),
+            noop_response_rate(seconds),
         )
     finally:
         path.unlink(missing_ok=True)
@@ -95,7 +95,7 @@ def digest_speed(make: Callable[[bytes], object], seconds: float) -> float:
     return count * len(piece) / 1e6 / passed
 
 
-def bare_answers(seconds: float) -> float:
+def noop_response_rate(seconds: float) -> float:
     """Return the 4 KiB responses per second of a no-op server over 16 connections."""
     (port,) = free_ports(1)
     server = subprocess.Popen(
@@ -110,7 +110,7 @@ def bare_answers(seconds: float) -> float:
 
 async def _load_bare_server(port: int, seconds: float) -> float:
     async with S3Client(f"http://127.0.0.1:{port}", "access", "secret") as client:
-        await _answers(client)
+        await _wait_for_response(client)
         tally = await load.run(
             lambda _number: client.get("bucket", "name"),
             lambda _number, response: None if len(response.body) == BLOCK else "short",
@@ -121,7 +121,7 @@ async def _load_bare_server(port: int, seconds: float) -> float:
     return tally.rate
 
 
-async def _answers(client: S3Client) -> Answer:
+async def _wait_for_response(client: S3Client) -> Response:
     """Wait for the server's first response, or raise Failed if it does not start."""
     for _ in range(START_TRIES):
         try:

@@ -23,10 +23,10 @@ from urllib.parse import quote, urlsplit
 
 from lxml import etree
 
-from bench.connection import Answer, Body, Download, Failed, Pool
+from bench.connection import Body, Download, Failed, Pool, Response
 from bench.sign import EMPTY_SHA256, UNSIGNED_PAYLOAD, Signer, encode_path, encode_query
 
-__all__ = ["Answer", "Client", "Download", "Failed", "Listed", "S3Client", "SwiftClient"]
+__all__ = ["Client", "Download", "Failed", "Listed", "Response", "S3Client", "SwiftClient"]
 
 Headers = Mapping[str, str] | None
 
@@ -49,8 +49,8 @@ class Client(Protocol):
 
     async def __aenter__(self) -> Self: ...
     async def __aexit__(self, *exc: object) -> None: ...
-    async def create_container(self, container: str) -> Answer: ...
-    async def remove_container(self, container: str) -> Answer: ...
+    async def create_container(self, container: str) -> Response: ...
+    async def remove_container(self, container: str) -> Response: ...
     async def put(
         self,
         container: str,
@@ -59,16 +59,16 @@ class Client(Protocol):
         *,
         size: int | None = None,
         headers: Headers = None,
-    ) -> Answer: ...
-    async def get(self, container: str, name: str, *, headers: Headers = None) -> Answer: ...
-    async def head(self, container: str, name: str) -> Answer: ...
-    async def delete(self, container: str, name: str) -> Answer: ...
+    ) -> Response: ...
+    async def get(self, container: str, name: str, *, headers: Headers = None) -> Response: ...
+    async def head(self, container: str, name: str) -> Response: ...
+    async def delete(self, container: str, name: str) -> Response: ...
     async def page(
         self, container: str, *, after: str = "", prefix: str = "", limit: int = 0
-    ) -> Answer: ...
+    ) -> Response: ...
     async def list(self, container: str, *, prefix: str = "") -> Sequence[Listed]: ...
     def disconnect(self) -> None: ...
-    def names_in(self, page: Answer) -> Sequence[Listed]: ...
+    def names_in(self, page: Response) -> Sequence[Listed]: ...
     @asynccontextmanager
     def stream(
         self, container: str, name: str, *, headers: Headers = None
@@ -121,11 +121,11 @@ class S3Client:
         """Close the connections; the next request opens a new one."""
         self._pool.close()
 
-    async def create_container(self, container: str) -> Answer:
+    async def create_container(self, container: str) -> Response:
         """Create a bucket."""
         return await self._send("PUT", encode_path(f"/{container}"), b"")
 
-    async def remove_container(self, container: str) -> Answer:
+    async def remove_container(self, container: str) -> Response:
         """Delete an empty bucket."""
         return await self._send("DELETE", encode_path(f"/{container}"))
 
@@ -137,16 +137,16 @@ class S3Client:
         *,
         size: int | None = None,
         headers: Headers = None,
-    ) -> Answer:
+    ) -> Response:
         """Store an object. S3 requires the `size` in bytes for a stream."""
         path = encode_path(f"/{container}/{name}")
         return await self._send("PUT", path, body, size=size, headers=headers)
 
-    async def get(self, container: str, name: str, *, headers: Headers = None) -> Answer:
+    async def get(self, container: str, name: str, *, headers: Headers = None) -> Response:
         """Read a whole object into memory."""
         return await self._send("GET", encode_path(f"/{container}/{name}"), headers=headers)
 
-    async def ask(
+    async def request(
         self,
         method: str,
         container: str,
@@ -155,24 +155,24 @@ class S3Client:
         query: Mapping[str, str] | None = None,
         body: bytes | None = None,
         headers: Headers = None,
-    ) -> Answer:
+    ) -> Response:
         """Send an arbitrary request for a bucket or one of its objects."""
         path = encode_path(f"/{container}/{name}" if name else f"/{container}")
         return await self._send(
             method, path, body, query=encode_query(dict(query or {})), headers=headers
         )
 
-    async def head(self, container: str, name: str) -> Answer:
+    async def head(self, container: str, name: str) -> Response:
         """Fetch an object's metadata."""
         return await self._send("HEAD", encode_path(f"/{container}/{name}"))
 
-    async def delete(self, container: str, name: str, *, headers: Headers = None) -> Answer:
+    async def delete(self, container: str, name: str, *, headers: Headers = None) -> Response:
         """Delete an object. S3 returns 204 even if it did not exist."""
         return await self._send("DELETE", encode_path(f"/{container}/{name}"), headers=headers)
 
     async def page(
         self, container: str, *, after: str = "", prefix: str = "", limit: int = 0
-    ) -> Answer:
+    ) -> Response:
         """Send one ListObjectsV2 request. `limit` defaults to its maximum of 1,000 names."""
         query = {"list-type": "2"}
         if after:
@@ -183,7 +183,7 @@ class S3Client:
             query["max-keys"] = str(limit)
         return await self._send("GET", encode_path(f"/{container}"), query=encode_query(query))
 
-    def names_in(self, page: Answer) -> Sequence[Listed]:
+    def names_in(self, page: Response) -> Sequence[Listed]:
         """Parse the entries of a listing page."""
         root = etree.fromstring(page.body, etree.XMLParser(resolve_entities=False))
         return [
@@ -229,7 +229,7 @@ class S3Client:
         size: int | None = None,
         query: str = "",
         headers: Headers = None,
-    ) -> Answer:
+    ) -> Response:
         digest = EMPTY_SHA256
         if isinstance(body, bytes):
             digest = self._hash_of(body)
@@ -310,11 +310,11 @@ class SwiftClient:
         self._base = storage.path
         self._lines = f" HTTP/1.1\r\nhost: {storage.netloc}\r\nx-auth-token: {token}"
 
-    async def create_container(self, container: str) -> Answer:
+    async def create_container(self, container: str) -> Response:
         """Create a container."""
         return await self._send("PUT", container, None, b"")
 
-    async def remove_container(self, container: str) -> Answer:
+    async def remove_container(self, container: str) -> Response:
         """Delete an empty container."""
         return await self._send("DELETE", container, None)
 
@@ -326,25 +326,25 @@ class SwiftClient:
         *,
         size: int | None = None,
         headers: Headers = None,
-    ) -> Answer:
+    ) -> Response:
         """Store an object. A stream without a `size` in bytes uses chunked encoding."""
         return await self._send("PUT", container, name, body, size=size, headers=headers)
 
-    async def get(self, container: str, name: str, *, headers: Headers = None) -> Answer:
+    async def get(self, container: str, name: str, *, headers: Headers = None) -> Response:
         """Read a whole object into memory."""
         return await self._send("GET", container, name, headers=headers)
 
-    async def head(self, container: str, name: str) -> Answer:
+    async def head(self, container: str, name: str) -> Response:
         """Fetch an object's metadata."""
         return await self._send("HEAD", container, name)
 
-    async def delete(self, container: str, name: str) -> Answer:
+    async def delete(self, container: str, name: str) -> Response:
         """Delete an object."""
         return await self._send("DELETE", container, name)
 
     async def page(
         self, container: str, *, after: str = "", prefix: str = "", limit: int = 0
-    ) -> Answer:
+    ) -> Response:
         """Fetch one page of a JSON listing. `limit` defaults to its maximum of 10,000 names."""
         query = {"format": "json", "marker": after, "prefix": prefix}
         if limit:
@@ -352,7 +352,7 @@ class SwiftClient:
         parameters = {name: text for name, text in query.items() if text}
         return await self._send("GET", container, None, query=encode_query(parameters))
 
-    def names_in(self, page: Answer) -> Sequence[Listed]:
+    def names_in(self, page: Response) -> Sequence[Listed]:
         """Parse the entries of a listing page."""
         return [Listed(entry["name"], entry["bytes"]) for entry in json.loads(page.body or b"[]")]
 
@@ -398,7 +398,7 @@ class SwiftClient:
         size: int | None = None,
         query: str = "",
         headers: Headers = None,
-    ) -> Answer:
+    ) -> Response:
         head = self._head(method, container, name, query=query, headers=headers)
         if isinstance(body, bytes):
             head += f"\r\ncontent-length: {len(body)}"

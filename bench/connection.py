@@ -28,7 +28,7 @@ class Failed(RingstackError):
     """A request got no response, or an unexpected one."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """A complete response. `head` is the raw header block, which `fields` parses."""
 
     status: int
@@ -40,7 +40,7 @@ class Answer(NamedTuple):
         """The headers by lower-case name."""
         return header_fields(self.head)
 
-    def expect(self, *statuses: int) -> Answer:
+    def expect(self, *statuses: int) -> Response:
         """Return this response, or raise Failed if its status is not in `statuses`.
 
         By default, any 2xx status is accepted.
@@ -65,7 +65,7 @@ class Connection(asyncio.Protocol):
         self._error: Exception | None = None
         self._writable: asyncio.Future[None] | None = None
         self._reading = True
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         self._streaming = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -82,8 +82,8 @@ class Connection(asyncio.Protocol):
             self._error = error
             self.close()
         if self._streaming:
-            self._held_bytes += len(data)
-            if self._held_bytes > BUFFER_BYTES_HIGH and self._reading and self._transport:
+            self._buffered_bytes += len(data)
+            if self._buffered_bytes > BUFFER_BYTES_HIGH and self._reading and self._transport:
                 self._reading = False
                 self._transport.pause_reading()
             self._awake()
@@ -137,7 +137,7 @@ class Connection(asyncio.Protocol):
         self.close()
         self._awake()
 
-    async def exchange(self, head: bytes, body: Body, *, bodyless: bool) -> Answer:
+    async def exchange(self, head: bytes, body: Body, *, bodyless: bool) -> Response:
         """Send a request and return the complete response, or raise Failed."""
         parser = self.parser
         await self._send(head, body, bodyless=bodyless)
@@ -147,17 +147,17 @@ class Connection(asyncio.Protocol):
             await self._progress()
         if not parser.keep_alive:
             self.close()
-        pieces = parser.take()
-        return Answer(
+        pieces = parser.pop_chunks()
+        return Response(
             parser.status, parser.head, pieces[0] if len(pieces) == 1 else b"".join(pieces)
         )
 
     async def open(self, head: bytes, body: Body) -> Download:
         """Send a request, wait for the response headers and return a Download."""
         self._streaming = True
-        self._held_bytes = 0
+        self._buffered_bytes = 0
         await self._send(head, body, bodyless=False)
-        while not self.parser.headed:
+        while not self.parser.has_headers:
             if self._error is not None:
                 raise failure(self._error)
             await self._progress()
@@ -170,9 +170,9 @@ class Connection(asyncio.Protocol):
             Failed: The connection failed or timed out.
         """
         while True:
-            pieces = self.parser.take()
+            pieces = self.parser.pop_chunks()
             if pieces:
-                self._held_bytes = 0
+                self._buffered_bytes = 0
                 if not self._reading and self._transport is not None and not self.closed:
                     self._reading = True
                     self._transport.resume_reading()
@@ -200,7 +200,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(head)
         chunked = b"\r\ntransfer-encoding: chunked\r\n" in head
         async for piece in _pieces_of(body):
-            if self.closed or self.parser.begun:
+            if self.closed or self.parser.started:
                 self.parser.keep_alive = False
                 return
             if chunked:
@@ -263,13 +263,13 @@ class Pool:
         self._free: list[Connection] = []
         self._all: set[Connection] = set()
 
-    async def exchange(self, head: bytes, body: Body = b"", *, bodyless: bool = False) -> Answer:
+    async def exchange(self, head: bytes, body: Body = b"", *, bodyless: bool = False) -> Response:
         """Send a request on a free connection and return the response, or raise Failed."""
         connection = await self._acquire()
         try:
             response = await connection.exchange(head, body, bodyless=bodyless)
         except Failed as error:
-            stale = connection.used and not connection.parser.begun
+            stale = connection.used and not connection.parser.started
             if (
                 not self._resend
                 or not stale

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.connection import Answer, Failed, Pool
+from bench.connection import Failed, Pool, Response
 from bench.load import Tally, run
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
@@ -86,7 +86,7 @@ class Client:
             f"Content-Type: application/json\r\nContent-Length: {len(self._body)}\r\n\r\n"
         ).encode()
 
-    async def login(self, number: int) -> Answer:
+    async def login(self, number: int) -> Response:
         """Send one login request."""
         del number
         return await self._pool.exchange(self._login_head, self._body)
@@ -106,7 +106,7 @@ class Client:
             for token in tokens
         ]
 
-        async def action(number: int) -> Answer:
+        async def action(number: int) -> Response:
             return await self._pool.exchange(heads[number % len(heads)])
 
         return action
@@ -116,10 +116,10 @@ class Client:
         self._pool.close()
 
 
-def status_is(expected: int) -> Callable[[int, Answer], str | None]:
+def status_is(expected: int) -> Callable[[int, Response], str | None]:
     """Return a check that accepts only responses with the `expected` status."""
 
-    def check(number: int, response: Answer) -> str | None:
+    def check(number: int, response: Response) -> str | None:
         del number
         return None if response.status == expected else f"status {response.status}"
 

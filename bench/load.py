@@ -13,10 +13,10 @@ from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 
-from bench.connection import Answer, Failed
+from bench.connection import Failed, Response
 
-Action = Callable[[int], Awaitable[Answer]]
-Check = Callable[[int, Answer], str | None]
+Action = Callable[[int], Awaitable[Response]]
+Check = Callable[[int, Response], str | None]
 
 FAILURES_IN_A_ROW_MAX = 50
 

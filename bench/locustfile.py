@@ -46,7 +46,7 @@ class Mixed(FastHttpUser):
         """Return the path and headers of a request."""
         raise NotImplementedError
 
-    def ask(
+    def request(
         self,
         method: str,
         name: str,
@@ -88,24 +88,24 @@ class Mixed(FastHttpUser):
                 return f"status {response.status_code}"
             return "" if response.content == key_body(number) else "wrong bytes"
 
-        self.ask("GET", key_name(number), judge=judge)
+        self.request("GET", key_name(number), judge=judge)
 
     @task(20)
     def put(self) -> None:
         """Write a popular object."""
         number = KEYS.rank(random.random())
-        self.ask("PUT", key_name(number), body=key_body(number), judge=_stored)
+        self.request("PUT", key_name(number), body=key_body(number), judge=_stored)
 
     @task(5)
     def list(self) -> None:
         """List a short page from a random position."""
         after = key_name(random.randrange(KEY_COUNT))
-        self.ask("GET", "", query=self.listing(after), judge=_listed)
+        self.request("GET", "", query=self.listing(after), judge=_listed)
 
     @task(5)
     def delete(self) -> None:
         """Delete a popular object, which may already be deleted."""
-        self.ask("DELETE", key_name(KEYS.rank(random.random())), judge=_deleted)
+        self.request("DELETE", key_name(KEYS.rank(random.random())), judge=_deleted)
 
     def listing(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for a listing."""

@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 
 from bench import load
 from bench.client import Client
-from bench.connection import Answer, Failed
+from bench.connection import Failed, Response
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.object import remove
 from bench.target import Target
-from cli.cloud.env import near_variables
+from cli.cloud.env import local_variables
 from core.errors import failure_reason
 from core.installation import Installation
 
@@ -94,7 +94,7 @@ async def fill(client: Client, container: str) -> None:
     """Store every key once, or raise Failed."""
     (await client.create_container(container)).expect()
 
-    async def put(number: int) -> Answer:
+    async def put(number: int) -> Response:
         return (await client.put(container, key_name(number), key_body(number))).expect()
 
     tally = await load.run(
@@ -151,7 +151,7 @@ def run_locust(
     command += ["-u", str(clients), "-r", str(clients), "-t", f"{max(1, round(seconds))}s"]
     environment = {
         **os.environ,
-        **near_variables(installation),
+        **local_variables(installation),
         "BENCH_CONTAINER": container,
         "PYTHONPATH": str(ROOT),
     }

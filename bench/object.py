@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 from bench import load
-from bench.connection import Answer
+from bench.connection import Response
 from bench.figure import (
     DELETE,
     GET,
@@ -184,7 +184,7 @@ async def remove(target: Target, container: str) -> None:
         return
     names = [entry.name for entry in await client.list(container)]
 
-    async def delete(number: int) -> Answer:
+    async def delete(number: int) -> Response:
         return (await client.delete(container, names[number])).expect()
 
     await load.run(

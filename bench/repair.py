@@ -116,7 +116,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
     cluster = Cluster(RealEnv(), build_epoch(root), KEY)
     try:
         await load(root, storage, cluster, policy, mib)
-        await lose(root, storage, cluster)
+        await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         began = time.perf_counter()
         done = await run_repair_pass(cluster, store, Throttle(1e15), {0})
@@ -154,7 +154,7 @@ async def load(root: Path, storage: Storage, cluster: Cluster, policy: Policy, m
     await asyncio.sleep(1.5)
 
 
-async def lose(root: Path, storage: Storage, cluster: Cluster) -> None:
+async def wipe_device(root: Path, storage: Storage, cluster: Cluster) -> None:
     """Restart device 0 with no data."""
     storage.kill(0)
     shutil.rmtree(root / "d0")
@@ -209,14 +209,14 @@ async def run_client(root: Path, seconds: float) -> dict[str, float]:
     return latencies
 
 
-async def beside_clients(root: Path, mib: int) -> dict[str, object]:
+async def with_client_load(root: Path, mib: int) -> dict[str, object]:
     """Measure client latency alone and during a rebuild that yields to clients."""
     storage = Storage(root)
     cluster = Cluster(RealEnv(), build_epoch(root), KEY, background=True)
     try:
         await load(root, storage, cluster, POLICIES[0], mib)
         quiet = await run_client(root, CLIENT_S)
-        await lose(root, storage, cluster)
+        await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         agent = Agent(cluster, store, "n0")
         watching = asyncio.create_task(agent.watch())
@@ -302,7 +302,7 @@ def main() -> None:
         (root / "raw").unlink(missing_ok=True)
         for policy in POLICIES:
             report[policy.name] = uvloop.run(rebuild(root, policy, arguments.mib))
-        report["clients"] = uvloop.run(beside_clients(root, arguments.mib))
+        report["clients"] = uvloop.run(with_client_load(root, arguments.mib))
         report["compare"] = uvloop.run(compare(root, arguments.registers))
     print(json.dumps(report, indent=2))
 

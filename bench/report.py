@@ -33,19 +33,19 @@ class Report(NamedTuple):
     peer: str = ""
 
     @property
-    def ours(self) -> list[str]:
+    def ringstack_targets(self) -> list[str]:
         """The names of Ringstack's targets, in order."""
         return [name for name in self.memory if name != self.peer]
 
     @property
     def verdicts(self) -> list[Verdict]:
         """The ratios to the peer and their required minimums; empty without a peer."""
-        return verdicts(by_case(self.figures), self.ours, self.peer)
+        return verdicts(by_case(self.figures), self.ringstack_targets, self.peer)
 
     @property
     def shares(self) -> list[Share]:
         """The fractions of the machine's upper bounds that were reached."""
-        return shares(by_case(self.figures), self.ours, self.ceilings)
+        return shares(by_case(self.figures), self.ringstack_targets, self.ceilings)
 
     @property
     def errors(self) -> dict[str, int]:

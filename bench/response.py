@@ -25,7 +25,7 @@ class BadResponse(Exception):
 class ResponseParser:
     """A parser for one response at a time.
 
-    Call `start`, then `feed` until `complete`, and `take` the body chunks.
+    Call `start`, then `feed` until `complete`, and get the body from `pop_chunks`.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class ResponseParser:
         self.body_bytes = 0
         self._bodyless = bodyless
         self._state = HEAD
-        self._held = b""
+        self._buffer = b""
         self._left = 0
         self._pieces: list[bytes] = []
 
@@ -50,16 +50,16 @@ class ResponseParser:
         return self._state == DONE
 
     @property
-    def headed(self) -> bool:
+    def has_headers(self) -> bool:
         """Whether the status and headers have been parsed."""
         return self._state != HEAD
 
     @property
-    def begun(self) -> bool:
+    def started(self) -> bool:
         """Whether any part of the response has arrived."""
-        return self._state != HEAD or bool(self._held)
+        return self._state != HEAD or bool(self._buffer)
 
-    def take(self) -> list[bytes]:
+    def pop_chunks(self) -> list[bytes]:
         """Return the body chunks received since the last call."""
         pieces, self._pieces = self._pieces, []
         return pieces
@@ -77,16 +77,16 @@ class ResponseParser:
                     self._state = DONE
                 return
             if state == HEAD:
-                data = self._take_head(data)
+                data = self._parse_head(data)
             elif state == CHUNK:
-                data = self._take_chunk(data)
+                data = self._parse_chunk(data)
             elif state == ENDLESS:
                 self._piece(data)
                 return
             elif state == DONE:
                 raise BadResponse("bytes follow the end of the response")
             else:
-                data = self._take_line(data)
+                data = self._parse_line(data)
 
     def eof(self) -> None:
         """Handle the end of the connection, raising BadResponse if it cuts a response."""
@@ -100,14 +100,14 @@ class ResponseParser:
         self.body_bytes += len(data)
         self._pieces.append(data)
 
-    def _take_head(self, data: bytes) -> bytes:
-        if self._held:
-            data, self._held = self._held + data, b""
+    def _parse_head(self, data: bytes) -> bytes:
+        if self._buffer:
+            data, self._buffer = self._buffer + data, b""
         end = data.find(b"\r\n\r\n")
         if end < 0 or end > HEAD_BYTES_MAX:
             if len(data) > HEAD_BYTES_MAX:
                 raise BadResponse("the response headers are too long")
-            self._held = data
+            self._buffer = data
             return b""
         self._read_head(data[:end])
         return data[end + 4 :]
@@ -142,7 +142,7 @@ class ResponseParser:
             self._left = self.length or 0
             self._state = COUNTED if self._left else DONE
 
-    def _take_chunk(self, data: bytes) -> bytes:
+    def _parse_chunk(self, data: bytes) -> bytes:
         piece = data[: self._left]
         self._left -= len(piece)
         self._piece(piece)
@@ -150,15 +150,15 @@ class ResponseParser:
             self._state = CHUNK_END
         return data[len(piece) :]
 
-    def _take_line(self, data: bytes) -> bytes:
-        data = self._held + data
+    def _parse_line(self, data: bytes) -> bytes:
+        data = self._buffer + data
         end = data.find(b"\r\n")
         if end < 0 or end > LINE_BYTES_MAX:
             if len(data) > LINE_BYTES_MAX:
                 raise BadResponse("a chunk's size line is too long")
-            self._held = data
+            self._buffer = data
             return b""
-        self._held = b""
+        self._buffer = b""
         self._read_line(data[:end])
         return data[end + 2 :]
 

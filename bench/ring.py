@@ -59,7 +59,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
         "part_power": part_power,
         "replicas": REPLICAS,
         "seed": seed,
-        "devices": [_fields(*location) for location in _places()],
+        "devices": [_fields(*location) for location in _device_locations()],
         "changes": {"10 in a new node": _new_node(), "2 in each zone": _two_per_zone()},
     }
     builders = {"ringstack": _run([sys.executable, "-m", "bench.ring_ours"], task)}
@@ -90,12 +90,12 @@ def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
             added = task["changes"].get(name, [])
             devices = [Device(**fields) for fields in (*task["devices"], *added)]
             table = _read(Path(directory) / name)
-            figures = judge(devices, table, before=first if added else None)
+            figures = score(devices, table, before=first if added else None)
             report["results"][name].update(figures)
     return report
 
 
-def judge(
+def score(
     devices: Sequence[Device], table: array[int], *, before: array[int] | None
 ) -> dict[str, float]:
     """Return balance and dispersion in percent.
@@ -129,7 +129,7 @@ def _read(path: Path) -> array[int]:
     return table
 
 
-def _places() -> list[tuple[int, int, int]]:
+def _device_locations() -> list[tuple[int, int, int]]:
     """Return the (ID, zone, node) of each device."""
     return [
         (number, number // (NODES * DEVICES), number // DEVICES % NODES)

@@ -18,8 +18,8 @@ from bench.client import Client, S3Client, SwiftClient
 from bench.connection import Failed
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
-from cli.cloud.env import near_variables
-from cli.locate_data_dir import meaning
+from cli.cloud.env import local_variables
+from cli.locate_data_dir import environment_for
 from core.installation import Installation
 
 S3, SWIFT = "s3", "swift"
@@ -71,7 +71,7 @@ def targets_of(
         raise Failed(
             "NotRunning", f"the cloud in {installation.data} is not running: `ringstack up`"
         )
-    values = near_variables(installation)
+    values = local_variables(installation)
     clients: dict[str, tuple[Client, bytes]] = {
         S3: (
             S3Client(
@@ -150,7 +150,7 @@ def _ringstack(data: Path, *arguments: str) -> None:
         text=True,
         check=False,
         cwd=Path(__file__).parent.parent,
-        env={**os.environ, **meaning(data)},
+        env={**os.environ, **environment_for(data)},
     )
     if done.returncode:
         raise Failed("CloudFailed", (done.stderr or done.stdout).strip())

@@ -106,7 +106,7 @@ def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[Verdic
         for target in targets:
             figure, peer_figure = figures.get((target, case)), figures.get((peer, case))
             if figure and peer_figure and peer_figure.rate:
-                label = f"{case.title}, {at_once(case)}"
+                label = f"{case.title}, {describe_concurrency(case)}"
                 ratio = figure.rate / peer_figure.rate
                 results.append(Verdict(label, target, figure.rate, peer_figure.rate, ratio, floor))
     for case, floor in CPU_FLOORS:
@@ -138,6 +138,6 @@ def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list
     ]
 
 
-def at_once(case: Case) -> str:
+def describe_concurrency(case: Case) -> str:
     """Describe a case's connection count in words."""
     return "1 connection" if case.connections == 1 else f"{case.connections} connections"

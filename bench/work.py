@@ -16,7 +16,7 @@ from itertools import count, repeat
 from typing import Protocol
 
 from bench import load
-from bench.connection import Answer, Failed
+from bench.connection import Failed, Response
 from bench.figure import (
     DELETE,
     GET,
@@ -74,7 +74,7 @@ class SmallWork:
             PUT: (self._put, self._check_put, self._fresh),
             GET: (self._get, self._check_get, self._any_stored()),
             HEAD: (self._head, self._check_head, self._any_stored()),
-            DELETE: (self._delete, self._check_delete, self._take_stored()),
+            DELETE: (self._delete, self._check_delete, self._pop_stored()),
         }[case.operation]
         tally = await load.run(
             action, check, numbers, connections=case.connections, seconds=seconds
@@ -88,7 +88,7 @@ class SmallWork:
         while stored:
             yield stored[int(draw() * len(stored))]
 
-    def _take_stored(self) -> Iterator[int]:
+    def _pop_stored(self) -> Iterator[int]:
         self._stored.reverse()
         while self._stored:
             yield self._stored.pop()
@@ -99,23 +99,23 @@ class SmallWork:
     def _body(self, number: int) -> bytes:
         return self._bodies[number % len(self._bodies)]
 
-    async def _put(self, number: int) -> Answer:
+    async def _put(self, number: int) -> Response:
         return await self._client.put(self._container, self._name(number), self._body(number))
 
-    async def _get(self, number: int) -> Answer:
+    async def _get(self, number: int) -> Response:
         return await self._client.get(self._container, self._name(number))
 
-    async def _head(self, number: int) -> Answer:
+    async def _head(self, number: int) -> Response:
         return await self._client.head(self._container, self._name(number))
 
-    async def _delete(self, number: int) -> Answer:
+    async def _delete(self, number: int) -> Response:
         return await self._client.delete(self._container, self._name(number))
 
-    def _check_put(self, number: int, response: Answer) -> str | None:
+    def _check_put(self, number: int, response: Response) -> str | None:
         del number
         return None if response.status in {200, 201} else f"PUT answered {response.status}"
 
-    def _check_get(self, number: int, response: Answer) -> str | None:
+    def _check_get(self, number: int, response: Response) -> str | None:
         if response.status != 200:
             return f"GET answered {response.status}"
         if len(response.body) != self._size:
@@ -124,14 +124,14 @@ class SmallWork:
             return None
         return None if response.body == self._body(number) else "GET returned wrong bytes"
 
-    def _check_head(self, number: int, response: Answer) -> str | None:
+    def _check_head(self, number: int, response: Response) -> str | None:
         del number
         if response.status != 200:
             return f"HEAD answered {response.status}"
         good = self._length_line in response.head.lower() + b"\r\n"
         return None if good else "HEAD returned the wrong length"
 
-    def _check_delete(self, number: int, response: Answer) -> str | None:
+    def _check_delete(self, number: int, response: Response) -> str | None:
         del number
         return None if response.status == 204 else f"DELETE answered {response.status}"
 
@@ -192,10 +192,10 @@ class ListingWork:
             if time.perf_counter() >= deadline or change.errors or listing.errors:
                 return total
 
-    async def _put(self, number: int) -> Answer:
+    async def _put(self, number: int) -> Response:
         return await self._client.put(self._container, self._names[number], LISTED_BODY)
 
-    async def _list(self, number: int) -> Answer:
+    async def _list(self, number: int) -> Response:
         del number
         page_max = self._client.page_max
         for first in range(0, len(self._names), page_max):
@@ -209,12 +209,12 @@ class ListingWork:
         return page
 
 
-def _check_stored(number: int, response: Answer) -> str | None:
+def _check_stored(number: int, response: Response) -> str | None:
     del number
     return None if response.status in {200, 201} else f"PUT answered {response.status}"
 
 
-def _check_listed(number: int, response: Answer) -> str | None:
+def _check_listed(number: int, response: Response) -> str | None:
     del number, response
     return None  # Each page was checked on arrival.
 

@@ -123,9 +123,9 @@ class OpenStack:
             "Accept": "application/json",
             **VERSIONS.get(service, {}),
         }
-        return answered(await self._client.call(method, path, body, headers=headers))
+        return checked_body(await self._client.call(method, path, body, headers=headers))
 
-    async def named(self, path: str, kind: str, name: str) -> Body | None:
+    async def find_by_name(self, path: str, kind: str, name: str) -> Body | None:
         """Return the first item of a collection with this name, or None."""
         joint = "&" if "?" in path else "?"
         listing = await self.call("GET", f"{path}{joint}name={quote(name, safe='')}")
@@ -146,7 +146,7 @@ class OpenStack:
         return True if any(service["state"] == "up" for service in services) else None
 
 
-def answered(reply: Reply) -> Body:
+def checked_body(reply: Reply) -> Body:
     """Return a successful reply's body, or raise an error with the service's message."""
     decoded = reply.json()
     body: Body = decoded if isinstance(decoded, dict) else {}

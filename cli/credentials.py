@@ -30,7 +30,7 @@ class Credentials(NamedTuple):
 
     secrets: Secrets
     token: str = ""
-    trouble: str = ""
+    problem: str = ""
 
 
 def credentials_of(installation: Installation) -> Credentials:
@@ -59,7 +59,7 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
         secret_key=secret,
     )
     state = await state_of_password(cloud, secrets.key)
-    return Credentials(secrets, cloud.token, _trouble(installation, admin.user_name, state))
+    return Credentials(secrets, cloud.token, _problem(installation, admin.user_name, state))
 
 
 async def _access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
@@ -94,7 +94,7 @@ async def state_of_password(cloud: OpenStack, password: str) -> str:
     return str(response["password"])
 
 
-def _trouble(installation: Installation, name: str, state: str) -> str:
+def _problem(installation: Installation, name: str, state: str) -> str:
     if state == RIGHT:
         return ""
     # Imported here because it is slow to load and rarely needed.

@@ -44,7 +44,7 @@ def expanded(directory: Path) -> Path:
     return path.absolute()
 
 
-def as_it_runs(data: Path) -> Path:
+def canonical_data_dir(data: Path) -> Path:
     """Return the data directory under the path that its running cloud uses.
 
     Processes and namespaces are identified by that path, and symlinks can give the directory other
@@ -78,7 +78,7 @@ def as_it_runs(data: Path) -> Path:
     return data
 
 
-def meaning(data: Path) -> dict[str, str]:
+def environment_for(data: Path) -> dict[str, str]:
     """Return the environment variables that select this cloud for a command."""
     return {VARIABLE: str(data.absolute())}
 

@@ -77,7 +77,7 @@ class RootRequired(Refused):
         self.data = data
 
 
-def again_as_root(arguments: list[str], data: Path) -> None:
+def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
     from cli.locate_data_dir import VARIABLE
 
@@ -123,7 +123,7 @@ class LazyGroup(click.Group):
             return super().invoke(ctx)
         except RingstackError as error:
             if isinstance(error, RootRequired) and ctx.obj:
-                again_as_root(ctx.obj, error.data)
+                reexec_as_root(ctx.obj, error.data)
             raise click.ClickException(error.message) from error
         except PermissionError as error:
             if not os.geteuid():

@@ -11,8 +11,8 @@ from typing import Any, TypeVar
 import click
 
 from cli.cloud.compute_prerequisites import COMPUTE
-from cli.locate_data_dir import as_it_runs, default_data, expanded
-from cli.ownership import check_ours, hand_over_after
+from cli.locate_data_dir import canonical_data_dir, default_data, expanded
+from cli.ownership import check_ownership, restore_owner_after
 from core.installation import Installation
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -49,15 +49,15 @@ def _data(context: click.Context, _option: click.Parameter, value: Path) -> Path
 
     When running as root, give new files to the directory's owner after the command ends.
     """
-    data = as_it_runs(expanded(value))
+    data = canonical_data_dir(expanded(value))
     if not os.geteuid():
-        context.call_on_close(partial(hand_over_after, data))
+        context.call_on_close(partial(restore_owner_after, data))
     return data
 
 
 def _accessible_data(context: click.Context, option: click.Parameter, value: Path) -> Path:
     data = _data(context, option, value)
-    check_ours(Installation(data))
+    check_ownership(Installation(data))
     return data
 
 

@@ -19,7 +19,7 @@ from core.errors import Refused, RingstackError
 from core.installation import Installation
 
 
-def hand_over(installation: Installation) -> None:
+def restore_owner(installation: Installation) -> None:
     """Give root-owned files in a user's cloud to that user. Do nothing unless running as root."""
     if os.geteuid() or not installation.exists or not installation.data.stat().st_uid:
         return
@@ -37,14 +37,14 @@ def hand_over(installation: Installation) -> None:
                 _chown_tree(directory, owner.st_uid, owner.st_gid)
 
 
-def hand_over_after(data: Path) -> None:
+def restore_owner_after(data: Path) -> None:
     """Hand over the files that a root command created.
 
     While root runs the cloud, the supervisor does this when it exits.
     """
     installation = Installation(data)
     if installation.supervisor_pid() is None or installation.pid_file.stat().st_uid:
-        hand_over(installation)
+        restore_owner(installation)
 
 
 def _chown_tree(directory: Path, user: int, group: int) -> None:
@@ -60,7 +60,7 @@ def _chown_tree(directory: Path, user: int, group: int) -> None:
                     os.chown(name, user, group, dir_fd=parent, follow_symlinks=False)
 
 
-def check_ours(installation: Installation) -> None:
+def check_ownership(installation: Installation) -> None:
     """Raise an error if the cloud's files and daemons belong to root and not this user.
 
     This applies while root runs the cloud, and after such a run was interrupted.

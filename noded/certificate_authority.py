@@ -118,7 +118,7 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
     return signed
 
 
-def store_roster(directory: Path, signed: Signed) -> None:
+def store_membership(directory: Path, signed: Signed) -> None:
     """Replace the stored membership list durably."""
     write_durably(directory / ROSTER, encode_signed(signed))
 

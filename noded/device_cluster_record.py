@@ -65,7 +65,7 @@ def device_in_newer_ring(installation: Installation) -> Device | None:
     }
     newest = local_ring
     for path in device_paths(installation):
-        with contextlib.suppress(Corrupt, OSError):  # `take_newer` logs this error.
+        with contextlib.suppress(Corrupt, OSError):  # `adopt_newer` logs this error.
             ring = decode_epoch((path / RING).read_bytes(), f"the ring on {path}")
             newest = ring if ring.number > newest.number else newest
     matches = (device for device in newest.devices if (device.id, device.path) in local_devices)
@@ -81,7 +81,7 @@ def older_than(installation: Installation, device: Device) -> str:
     )
 
 
-def take_newer(installation: Installation) -> None:
+def adopt_newer(installation: Installation) -> None:
     """Adopt the newest ring and membership list that the devices hold.
 
     Unreadable copies are skipped, because other nodes can supply the same state.
@@ -120,9 +120,9 @@ def take_newer(installation: Installation) -> None:
                 signed = (path / ROSTER).read_bytes()
                 if decode_signed(signed).roster.version > trust.roster().version:
                     # Imported late, because it is expensive and rarely needed.
-                    from noded.gossip import take_roster
+                    from noded.gossip import accept_membership
 
-                    take_roster(trust, store, signed)
+                    accept_membership(trust, store, signed)
         except (Corrupt, Conflict, OSError) as error:
             log.warning("cannot read cluster information from %s: %s", path, error)
 

@@ -34,9 +34,9 @@ from ring.store import RingStore
 log = logging.getLogger("ringstack.noded")
 
 EVERY_S = 1.0
-TELL_EVERY_S = 5.0
+PUSH_INTERVAL_S = 5.0
 CALL_S = 5.0
-TELL_S = 2.0
+PUSH_TIMEOUT_S = 2.0
 
 
 class Gossip:
@@ -57,7 +57,7 @@ class Gossip:
         self._env = env
         self._on_epoch = on_epoch
         self._on_return = on_return
-        self._answering: set[str] = set()
+        self._responding: set[str] = set()
         self._trust = trust
         self._node = installation.config().node
         self._key = installation.secrets().cluster_key
@@ -66,18 +66,18 @@ class Gossip:
         # Key digests at the last comparison, by node: the remote one and the local one.
         self._compared: dict[str, tuple[bytes, bytes]] = {}
         self._links: dict[Member, Link] = {}
-        self._telling: dict[str, asyncio.Task[None]] = {}
+        self._pushing: dict[str, asyncio.Task[None]] = {}
 
     async def run_for_ever(self) -> None:
         """Poll all other nodes about once a second, forever."""
         while True:
             await asyncio.sleep(EVERY_S * (0.75 + 0.5 * self._env.random()))
-            await self.once()
+            await self.poll_once()
 
-    async def once(self) -> None:
+    async def poll_once(self) -> None:
         """Poll every other node once. Unreachable nodes are retried in the next round."""
         # This node was offline, so update the membership list before trusting any other data.
-        if not self._answering:
+        if not self._responding:
             await asyncio.gather(
                 *map(self._poll_membership, self._others()), return_exceptions=True
             )
@@ -88,8 +88,8 @@ class Gossip:
             *(self._poll_node(peer) for peer in others), return_exceptions=True
         )
         answering = {peer.name for peer, good in zip(others, results, strict=True) if good is None}
-        fresh = answering - self._answering
-        self._answering = answering if not fresh or self._on_return(fresh) else answering - fresh
+        fresh = answering - self._responding
+        self._responding = answering if not fresh or self._on_return(fresh) else answering - fresh
         for member, result in zip(others, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
@@ -111,9 +111,9 @@ class Gossip:
             link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
             self._links[member] = link
         link.start()
-        standing = wire.decode(await call_node(link, wire.STANDING), wire.NodeStatus)
+        standing = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
         if standing.roster > self._trust.roster().version:
-            await self._take_roster(await call_node(link, wire.ROSTER))
+            await self._accept_membership(await call_node(link, wire.MEMBERSHIP))
         return link, standing
 
     async def _poll_node(self, member: Member) -> None:
@@ -123,7 +123,7 @@ class Gossip:
         numbers = self._store.numbers()
         if standing.ring > (numbers[-1] if numbers else 0):
             body = await call_node(link, wire.EPOCH, wire.encode(standing.ring))
-            self._take_epoch(body, member.name)
+            self._accept_epoch(body, member.name)
         primary_name = self._trust.roster().keeper
         if primary_name in {member.name, self._node} and standing.keys not in {
             b"",
@@ -137,35 +137,35 @@ class Gossip:
             return
         keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])
         is_keeper = self._trust.roster().keeper == self._node
-        changed = await self._env.offload(lambda: self._keys.take(keys, is_keeper=is_keeper))
+        changed = await self._env.offload(lambda: self._keys.merge(keys, is_keeper=is_keeper))
         if changed:
             log.info("received %s keys from node %s", ", ".join(changed), name)
         self._compared[name] = remote_digest, self._keys.digest()
 
-    async def _take_roster(self, data: bytes) -> None:
-        await self._env.offload(lambda: take_roster(self._trust, self._store, data))
+    async def _accept_membership(self, data: bytes) -> None:
+        await self._env.offload(lambda: accept_membership(self._trust, self._store, data))
 
     def _start_membership_push(self, member: Member) -> None:
         """Push the membership list to an unreachable node in the background.
 
         The node may be running with an older list and rejecting this node's connections.
         """
-        if member.name not in self._telling:
+        if member.name not in self._pushing:
             task = asyncio.create_task(self._push_membership(member))
-            self._telling[member.name] = task
-            task.add_done_callback(lambda _: self._telling.pop(member.name, None))
+            self._pushing[member.name] = task
+            task.add_done_callback(lambda _: self._pushing.pop(member.name, None))
 
     async def _push_membership(self, member: Member) -> None:
         directory = self._trust.directory
         pem, signed = (directory / AUTHORITY).read_bytes(), (directory / ROSTER).read_bytes()
         try:
-            async with asyncio.timeout(TELL_S):
+            async with asyncio.timeout(PUSH_TIMEOUT_S):
                 await join_client.push_membership(member.address, pem, signed)
         except (RingstackError, TimeoutError) as error:
             log.debug("failed to send the membership list to node %s: %s", member.name, error)
-        await asyncio.sleep(TELL_EVERY_S)
+        await asyncio.sleep(PUSH_INTERVAL_S)
 
-    def _take_epoch(self, data: bytes, name: str) -> None:
+    def _accept_epoch(self, data: bytes, name: str) -> None:
         epoch = decode_epoch(data, f"ring of node {name}")
         try:
             self._store.store(epoch)
@@ -177,13 +177,13 @@ class Gossip:
 
     def close(self) -> None:
         """Cancel pending pushes and close all links."""
-        for task in self._telling.values():
+        for task in self._pushing.values():
             task.cancel()
         for link in self._links.values():
             link.close()
 
 
-def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
+def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
     """Store a membership list if it is newer than the local one and correctly signed.
 
     Raises:

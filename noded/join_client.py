@@ -15,7 +15,7 @@ from core.rpc.link import split_host
 from noded import wire
 
 CALL_S = 30.0
-AGAIN_S = 0.3
+RETRY_S = 0.3
 REDIRECTS_MAX = 2
 
 
@@ -43,7 +43,7 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
         except Unavailable:
             if asyncio.get_running_loop().time() >= deadline:
                 raise
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
     pem = _body(reply)
     if certificate_authority.fingerprint(pem) != fingerprint:
         raise Refused("OtherCluster", f"the cloud at {address} does not match the join token")

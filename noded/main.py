@@ -97,7 +97,11 @@ async def serve(data: Path) -> None:
         server = NodeServer(env, installation, trust, agent.hurry)
         await server.listen()
         spread = Gossip(
-            env, installation, trust, cluster.install, lambda nodes: welcome(rings, nodes)
+            env,
+            installation,
+            trust,
+            cluster.install,
+            lambda nodes: stage_returning_devices(rings, nodes),
         )
         tasks.append(asyncio.create_task(spread.run_for_ever()))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
@@ -113,7 +117,7 @@ async def serve(data: Path) -> None:
     cluster.close()
 
 
-def welcome(rings: RingStore, nodes: set[str]) -> bool:
+def stage_returning_devices(rings: RingStore, nodes: set[str]) -> bool:
     """Stage the devices of returning nodes that were declared lost.
 
     This takes effect on the primary node. Return False if the call should be retried.

@@ -38,10 +38,10 @@ def create_cluster(installation: Installation, config: Config) -> None:
     """
     directory, address = installation.identity, f"tls:{config.cluster_listen}"
     if (directory / ROSTER).exists():
-        old = roster_of(installation)
+        old = membership_of(installation)
         if all(listed.address != address for listed in old.members):
             signed = certificate_authority.sign(directory, old.with_address(config.node, address))
-            certificate_authority.store_roster(directory, signed)
+            certificate_authority.store_membership(directory, signed)
         return
     certificate_authority.create_authority(directory, config.installation)
     public = certificate_authority.ensure_node_key(directory)
@@ -51,15 +51,15 @@ def create_cluster(installation: Installation, config: Config) -> None:
     )
     member = Member(config.node, address, config.zone, config.ring_region)
     roster = Membership(1, config.node, ()).with_member(member)
-    certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
+    certificate_authority.store_membership(directory, certificate_authority.sign(directory, roster))
 
 
-def take_name(installation: Installation, config: Config) -> None:
+def rename_primary(installation: Installation, config: Config) -> None:
     """Certify and list a lone primary node under the name and zone in `config`.
 
     The operation is idempotent.
     """
-    directory, old = installation.identity, roster_of(installation)
+    directory, old = installation.identity, membership_of(installation)
     (listed,) = old.members
     certificate = certificate_authority.issue(
         directory, config.node, certificate_authority.ensure_node_key(directory)
@@ -67,7 +67,7 @@ def take_name(installation: Installation, config: Config) -> None:
     certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
     roster = Membership(old.version + 1, config.node, (member,), old.removed)
-    certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
+    certificate_authority.store_membership(directory, certificate_authority.sign(directory, roster))
 
 
 def create_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
@@ -87,7 +87,7 @@ def authority_pem(directory: Path) -> bytes:
     return (directory / AUTHORITY).read_bytes()
 
 
-def roster_of(installation: Installation) -> Membership:
+def membership_of(installation: Installation) -> Membership:
     """Return this node's membership list, or raise Refused if it is in no cluster."""
     try:
         return decode_signed((installation.identity / ROSTER).read_bytes()).roster
@@ -100,7 +100,7 @@ def roster_of(installation: Installation) -> Membership:
 
 def require_primary(installation: Installation) -> None:
     """Raise Refused, naming the primary node, unless this node is the primary."""
-    roster = roster_of(installation)
+    roster = membership_of(installation)
     if installation.config().node != roster.keeper:
         member = roster.member(roster.keeper)
         where = "" if member is None else f" at {member.address}"
@@ -148,7 +148,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the primary node has no ring yet")
-        roster = roster_of(installation)
+        roster = membership_of(installation)
         require_newest(roster, epoch)
         keys = key_files(installation)
         if not is_repeated_join(roster, epoch, application.member):
@@ -161,7 +161,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
         # Consume the token first. After a crash here, it is lost and cannot admit a second machine.
         join_token.use(directory, application.secret)
         store.write_draft(draft)
-        certificate_authority.store_roster(directory, signed)
+        certificate_authority.store_membership(directory, signed)
     config = installation.config()
     return JoinResponse(
         certificate,
@@ -238,7 +238,7 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
     require_primary(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
-        epoch, draft, roster = store.current(), store.draft(), roster_of(installation)
+        epoch, draft, roster = store.current(), store.draft(), membership_of(installation)
         require_newest(roster, epoch)
         if epoch is None or epoch.joint or store.goal() is not None:
             raise Conflict(
@@ -252,7 +252,7 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
 
             all_devices = [*draft.devices, *draft.lost, *epoch.devices]
             moved = {
-                device.id: beside(device.address, address)
+                device.id: with_host_of(device.address, address)
                 for device in all_devices
                 if device.node == name
             }
@@ -263,13 +263,13 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
             store.write_draft(draft.readdressed(moved))
             epoch = epoch.readdressed(moved)
             store.publish(epoch)
-            certificate_authority.store_roster(
+            certificate_authority.store_membership(
                 directory, signed
             )  # Store the list last, so that a retry after a crash repeats all the steps.
     return Readdressed((directory / ROSTER).read_bytes(), encode_epoch(epoch))
 
 
-def beside(address: str, node: str) -> str:
+def with_host_of(address: str, node: str) -> str:
     """Return `address` with its host replaced by the host of `node`."""
     host = node.partition(":")[2].rpartition(":")[0]
     return f"{address.partition(':')[0]}:{host}:{address.rpartition(':')[2]}"
@@ -300,7 +300,7 @@ def remove(
     store = RingStore(installation.ring)
     with store.locked():
         epoch, draft = store.current(), store.draft()
-        roster = roster_of(installation)
+        roster = membership_of(installation)
         require_newest(roster, epoch)
         without = roster.without(name)
         holding = () if epoch is None else holders(epoch, name)
@@ -336,7 +336,7 @@ def remove(
             )
         if not holding:
             signed = certificate_authority.sign(installation.identity, without)
-            certificate_authority.store_roster(installation.identity, signed)
+            certificate_authority.store_membership(installation.identity, signed)
     return staged
 
 

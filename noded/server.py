@@ -21,7 +21,7 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
 from core.rpc.mtls import AUTHORITY, ROSTER, Trust
 from noded import wire
-from noded.gossip import take_roster
+from noded.gossip import accept_membership
 from noded.shared_keys import SharedKeys
 from ring.file import encode_epoch
 from ring.store import RingStore
@@ -61,7 +61,7 @@ class NodeServer:
             key,
             self.handle,
             trust=trust,
-            guests=self.handle_guest,
+            guests=self.handle_joining_node,
         )
 
     async def listen(self) -> None:
@@ -70,7 +70,7 @@ class NodeServer:
         await self.frames.listen(self._installation.socket("noded"))
         await self.frames.listen(f"tls:{self._config.cluster_listen}")
 
-    def standing(self) -> wire.NodeStatus:
+    def status(self) -> wire.NodeStatus:
         """Return this node's current status."""
         numbers = self._store.numbers()
         return wire.NodeStatus(
@@ -83,16 +83,16 @@ class NodeServer:
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
         """Handle a call from another node or from a local command."""
-        if call.operation == wire.STANDING:
-            self._answer(connection, call, lambda: wire.encode(self.standing()))
+        if call.operation == wire.STATUS:
+            self._reply(connection, call, lambda: wire.encode(self.status()))
         elif call.operation == wire.EPOCH:
             number = wire.decode(call.body, int)
-            self._answer(connection, call, lambda: encode_epoch(self._store.load(number)))
-        elif call.operation == wire.ROSTER:
+            self._reply(connection, call, lambda: encode_epoch(self._store.load(number)))
+        elif call.operation == wire.MEMBERSHIP:
             path = self._trust.directory / ROSTER
-            self._answer(connection, call, path.read_bytes)
+            self._reply(connection, call, path.read_bytes)
         elif call.operation == wire.KEYS:
-            self._answer(connection, call, lambda: wire.encode(self._keys.read()))
+            self._reply(connection, call, lambda: wire.encode(self._keys.read()))
         elif call.operation in identity_wire.OPERATIONS:
             self._identity.start()
             self._relay(connection, call, self._identity, identity_wire.FAILED)
@@ -155,14 +155,14 @@ class NodeServer:
         else:
             connection.reply(call, frame.status, frame.head, frame.body)
 
-    def handle_guest(self, connection: ServerConnection, call: Frame) -> None:
+    def handle_joining_node(self, connection: ServerConnection, call: Frame) -> None:
         """Handle a call from a peer that has no certificate."""
         if call.operation == wire.AUTHORITY:
-            self._answer(connection, call, (self._trust.directory / AUTHORITY).read_bytes)
+            self._reply(connection, call, (self._trust.directory / AUTHORITY).read_bytes)
         elif call.operation == wire.JOIN and len(self._tasks) < JOINS_MAX:
             self._start(connection, call, lambda: self._join(call))
         elif call.operation == wire.LIST and len(self._tasks) < JOINS_MAX:
-            self._start(connection, call, lambda: self._take_list(call), anywhere=True)
+            self._start(connection, call, lambda: self._accept_membership(call), anywhere=True)
         else:
             connection.reply(call, wire.BAD)
 
@@ -190,10 +190,10 @@ class NodeServer:
                 async with self._alone:
                     body = await self._env.offload(work)
             except RingstackError as error:
-                refuse(connection, call, error)
+                reply_error(connection, call, error)
             except Exception:
                 log.exception("operation %d failed", call.operation)
-                refuse(
+                reply_error(
                     connection,
                     call,
                     Unavailable("Failed", "internal error: see the log on the primary node"),
@@ -204,11 +204,11 @@ class NodeServer:
         _spawn(run_and_reply(), self._tasks)
 
     @staticmethod
-    def _answer(connection: ServerConnection, call: Frame, work: Callable[[], bytes]) -> None:
+    def _reply(connection: ServerConnection, call: Frame, work: Callable[[], bytes]) -> None:
         try:
             connection.reply(call, wire.OK, body=work())
         except RingstackError as error:
-            refuse(connection, call, error)
+            reply_error(connection, call, error)
 
     def _token(self, call: Frame) -> bytes:
         from noded import primary  # Imports the certificate library, which is rarely needed.
@@ -224,8 +224,8 @@ class NodeServer:
         log.info("node %s now has address %s", name, address)
         return wire.encode(readdressed)
 
-    def _take_list(self, call: Frame) -> bytes:
-        take_roster(self._trust, self._store, bytes(call.body))
+    def _accept_membership(self, call: Frame) -> bytes:
+        accept_membership(self._trust, self._store, bytes(call.body))
         return b""
 
     def _join(self, call: Frame) -> bytes:
@@ -246,7 +246,7 @@ def _spawn(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) ->
     task.add_done_callback(tasks.discard)
 
 
-def refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
+def reply_error(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
     """Reply to a call with an error's code and message."""
     refusal = wire.ErrorReply(error.code, error.message)
     connection.reply(call, wire.REFUSED, body=wire.encode(refusal))

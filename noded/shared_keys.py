@@ -66,7 +66,7 @@ class SharedKeys:
             self._seen = stamps
         return self._digest
 
-    def take(self, remote: Mapping[str, Secrets], *, is_keeper: bool) -> list[str]:
+    def merge(self, remote: Mapping[str, Secrets], *, is_keeper: bool) -> list[str]:
         """Merge another node's keys and return the kinds that changed.
 
         The other node is the primary, or any node if this one is the primary.
@@ -89,14 +89,18 @@ class SharedKeys:
                 local_keys = self.read().get(kind, {})
                 if kind in self._unread:
                     continue
-                merged = succeeded(local_keys, remote_keys, ends=kind == TOKEN, is_keeper=is_keeper)
+                merged = keyring_after_exchange(
+                    local_keys, remote_keys, ends=kind == TOKEN, is_keeper=is_keeper
+                )
                 if merged != local_keys:
                     keyring.replace(directory, merged)
                     changed.append(kind)
         return changed
 
 
-def succeeded(local: Secrets, remote: Secrets, *, ends: bool, is_keeper: bool) -> Secrets:
+def keyring_after_exchange(
+    local: Secrets, remote: Secrets, *, ends: bool, is_keeper: bool
+) -> Secrets:
     """Return a node's keyring after an exchange between it and the primary node.
 
     `is_keeper` is true if the local node is the primary. `ends` is true for kinds whose old keys
@@ -104,12 +108,12 @@ def succeeded(local: Secrets, remote: Secrets, *, ends: bool, is_keeper: bool) -
     """
     local_secrets, remote_secrets = set(local.values()), set(remote.values())
     if is_keeper:
-        return local if ends or remote_secrets <= local_secrets else joined(local, remote)
+        return local if ends or remote_secrets <= local_secrets else merge_keyrings(local, remote)
     # Keep the local keys until the primary has merged them.
     return remote if ends or local_secrets <= remote_secrets else local
 
 
-def joined(local: Secrets, remote: Secrets) -> Secrets:
+def merge_keyrings(local: Secrets, remote: Secrets) -> Secrets:
     """Return the union of two keyrings, keeping the local active and staged keys.
 
     No key gets a lower number than it had.

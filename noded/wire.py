@@ -20,9 +20,9 @@ REFUSED = 1  # The body is a `ErrorReply`.
 ELSEWHERE = 2  # The body is the primary node's address.
 BAD = 3
 
-STANDING = 1  # Returns a `NodeStatus` with the newest ring and list versions.
+STATUS = 1  # Returns a `NodeStatus` with the newest ring and list versions.
 EPOCH = 2  # Takes an epoch number and returns the ring file.
-ROSTER = 3  # Returns the signed membership list.
+MEMBERSHIP = 3  # Returns the signed membership list.
 TOKEN = 4  # Primary only. Takes a validity in seconds and returns a token.
 REPAIR = 5  # Starts a repair pass immediately.
 READDRESS = 6  # Primary only. Takes the caller's new address and returns a `Readdressed`.

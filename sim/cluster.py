@@ -99,8 +99,8 @@ class ProxyNode:
             broken=broken,
         )
         if self._cluster.repairing:
-            asyncio.ensure_future(self._repair_often())  # noqa: RUF006
-            asyncio.ensure_future(self._sweep_often())  # noqa: RUF006
+            asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
+            asyncio.ensure_future(self._sweep_forever())  # noqa: RUF006
 
     @property
     def epoch(self) -> Epoch:
@@ -108,7 +108,7 @@ class ProxyNode:
         assert self._links is not None
         return self._links.epoch
 
-    async def _repair_often(self) -> None:
+    async def _repair_forever(self) -> None:
         while True:
             await asyncio.sleep(REPAIR_S)
             await self.repair()
@@ -119,7 +119,7 @@ class ProxyNode:
         assert self.store is not None
         return await run_repair_pass(self._links, self.store, Throttle(), compared=self.compared)
 
-    async def _sweep_often(self) -> None:
+    async def _sweep_forever(self) -> None:
         while True:
             await asyncio.sleep(SWEEP_S)
             if self._cluster.sweeping:
@@ -270,7 +270,7 @@ class SimCluster:
                 self.processes[name] = ObjectProcess(self, name, machine)
             self.nodes.append(ObjectNode(self, number, self.processes[name]))
         self.proxies = [ProxyNode(self, number) for number in range(proxies)]
-        self.keeper = PrimaryNode(self) if spares else None
+        self.primary = PrimaryNode(self) if spares else None
 
     def fork_rng(self) -> random.Random:
         """Return an independent random generator for one component.
@@ -282,7 +282,7 @@ class SimCluster:
     @property
     def newest(self) -> Epoch:
         """Newest published ring epoch."""
-        return self.epoch if self.keeper is None else self.keeper.epoch
+        return self.epoch if self.primary is None else self.primary.epoch
 
     def draw_skew_us(self) -> int:
         """Return a random clock skew for a node, in microseconds."""
@@ -294,27 +294,27 @@ class SimCluster:
             process.start()
         for proxy in self.proxies:
             proxy.start()
-        if self.keeper is not None:
-            self.keeper.start()
+        if self.primary is not None:
+            self.primary.start()
 
-    def calm(self) -> None:
+    def clear_faults(self) -> None:
         """Clear all faults, heal the network and restart stopped processes."""
         self.sweeping = False
         self.faults = Faults(latency_s=self.faults.latency_s, disk_s=self.faults.disk_s)
         self.net.faults = self.faults
         for node in self.nodes:
-            node.platter.faults = self.faults
+            node.disk_state.faults = self.faults
         self.net.heal()
         for node in self.nodes:
-            node.platter.capacity_bytes = CAPACITY_BYTES
-            node.platter.write_errno = 0
+            node.disk_state.capacity_bytes = CAPACITY_BYTES
+            node.disk_state.write_errno = 0
             node.plug()
             node.start()
         for proxy in self.proxies:
             if proxy.store is None:
                 proxy.start()
-        if self.keeper is not None and not self.keeper.up:
-            self.keeper.start()
+        if self.primary is not None and not self.primary.up:
+            self.primary.start()
 
     def on(self, node: str, work: Callable[[], object]) -> object:
         """Run a function in the context of a node."""

@@ -154,7 +154,7 @@ class SimDisk:
     """One process's handle on a simulated disk."""
 
     def __init__(self, platter: DiskState) -> None:
-        self.platter = platter
+        self.state = platter
         self.dead = False
         self.gone = False  # The disk was unplugged while the process kept running.
 
@@ -171,7 +171,7 @@ class SimDisk:
         """Return the names directly under a path."""
         self.check()
         prefix = path + "/"
-        inside = (name[len(prefix) :] for name in self.platter.files if name.startswith(prefix))
+        inside = (name[len(prefix) :] for name in self.state.files if name.startswith(prefix))
         return sorted({name.partition("/")[0] for name in inside})
 
     def shared_path(self, path: str) -> str:
@@ -182,34 +182,34 @@ class SimDisk:
     def open_append(self, path: str) -> SimFile:
         """Open a file for appending, creating it if necessary."""
         self.check()
-        self.platter.files.setdefault(path, bytearray())
+        self.state.files.setdefault(path, bytearray())
         return SimFile(self, path)
 
     def remove(self, path: str) -> None:
         """Delete a file."""
         self.check()
         if not self.dead:
-            self.platter.files.pop(path, None)
-            self.platter.holes.pop(path, None)
-            self.platter.unsynced.pop(path, None)
+            self.state.files.pop(path, None)
+            self.state.holes.pop(path, None)
+            self.state.unsynced.pop(path, None)
 
     def read_file(self, path: str) -> bytes | None:
         """Return a file's contents, or None if it does not exist."""
         self.check()
-        data = self.platter.files.get(path)
+        data = self.state.files.get(path)
         return None if data is None else bytes(data)
 
     def write_file(self, path: str, data: bytes) -> None:
         """Replace a file's contents."""
         self.check()
-        if self.platter.write_errno and not self.dead:
-            raise OSError(self.platter.write_errno, "simulated device failure")
+        if self.state.write_errno and not self.dead:
+            raise OSError(self.state.write_errno, "simulated device failure")
         if not self.dead:
-            self.platter.files[path] = bytearray(data)
+            self.state.files[path] = bytearray(data)
 
     def free_bytes(self) -> int:
         """Return the capacity minus the used bytes."""
-        return self.platter.capacity_bytes - self.platter.used_bytes()
+        return self.state.capacity_bytes - self.state.used_bytes()
 
     def file_system(self) -> str:
         """Return an empty ID, because simulated disks do not share a file system."""
@@ -230,7 +230,7 @@ class SimFile:
     def __init__(self, disk: SimDisk, path: str) -> None:
         self._disk = disk
         self._path = path
-        self._size = len(disk.platter.files[path])
+        self._size = len(disk.state.files[path])
 
     @property
     def size(self) -> int:
@@ -238,14 +238,14 @@ class SimFile:
         return self._size
 
     def _alive(self) -> bytearray:
-        data = self._disk.platter.files.get(self._path)
+        data = self._disk.state.files.get(self._path)
         if self._disk.dead or self._disk.gone or data is None:
             raise OSError(errno.EIO, "the process that opened this file has exited")
         return data
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
         """Write immediately and sync after a delay. A crash in between tears the write."""
-        platter = self._disk.platter
+        platter = self._disk.state
         blob = b"".join(bytes(buffer) for buffer in buffers)
         data = self._alive()
         if platter.write_errno:
@@ -275,7 +275,7 @@ class SimFile:
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Read from the page cache, or return None for a random cache miss."""
-        if self._disk.platter.rng.random() < 0.2:
+        if self._disk.state.rng.random() < 0.2:
             return None
         return self.read_now(offset, length)
 
@@ -284,13 +284,13 @@ class SimFile:
 
     async def read(self, offset: int, length: int) -> bytes:
         """Read after a simulated disk delay."""
-        await asyncio.sleep(self._disk.platter.faults.disk_s)
+        await asyncio.sleep(self._disk.state.faults.disk_s)
         return self.read_now(offset, length)
 
     def read_now(self, offset: int, length: int) -> bytes:
         """Read without delay."""
         end = min(offset + length, self._size)
-        bad = self._disk.platter.unreadable.get(self._path, range(0))
+        bad = self._disk.state.unreadable.get(self._path, range(0))
         if max(offset, bad.start) < min(end, bad.stop):
             raise OSError(errno.EIO, "a sector cannot be read")
         with memoryview(self._alive()) as data:
@@ -298,7 +298,7 @@ class SimFile:
 
     def settle(self, offset: int) -> None:
         """Discard data that a failed write left only in the page cache."""
-        platter = self._disk.platter
+        platter = self._disk.state
         if platter.trust_cache:
             return
         start = platter.dropped.pop(self._path, None)
@@ -312,7 +312,7 @@ class SimFile:
         data = self._alive()
         for offset, length in holes:
             data[offset : offset + length] = bytes(length)
-            self._disk.platter.holes.setdefault(self._path, {})[offset] = length
+            self._disk.state.holes.setdefault(self._path, {})[offset] = length
         return True
 
     async def seal(self) -> None:
@@ -321,15 +321,15 @@ class SimFile:
 
     def named(self) -> bool:
         """Return True if the file has not been removed."""
-        return not self._disk.gone and self._path in self._disk.platter.files
+        return not self._disk.gone and self._path in self._disk.state.files
 
     def truncate(self, length: int) -> None:
         """Truncate the file and sync it."""
-        if length <= self._disk.platter.dropped.get(self._path, -1):
-            del self._disk.platter.dropped[self._path]
+        if length <= self._disk.state.dropped.get(self._path, -1):
+            del self._disk.state.dropped[self._path]
         del self._alive()[length:]
-        if not self._disk.platter.skip_sync:
-            self._disk.platter.unsynced.pop(self._path, None)
+        if not self._disk.state.skip_sync:
+            self._disk.state.unsynced.pop(self._path, None)
         self._size = length
 
     def close(self) -> None:

@@ -24,7 +24,7 @@ SIZES = (
 
 
 @dataclass(slots=True)
-class _Open:
+class _PendingWrite:
     """Write with an unknown outcome, which may take effect up to `until`."""
 
     version: int
@@ -37,7 +37,7 @@ class Entry:
 
     last: int = 0  # Highest version attempted so far.
     known: set[int] = field(default_factory=lambda: {ABSENT})
-    open: list[_Open] = field(default_factory=list)
+    open: list[_PendingWrite] = field(default_factory=list)
 
     def next_version(self) -> int:
         """Allocate the version number for a new write."""
@@ -46,28 +46,28 @@ class Entry:
 
     def acknowledged(self, version: int, now: float) -> None:
         """Record an acknowledged write. The version is ABSENT for a delete."""
-        self._forget(now)
+        self._drop_expired(now)
         self.known = {version}
 
-    def unanswered(self, version: int, until: float) -> None:
+    def unacknowledged(self, version: int, until: float) -> None:
         """Record an unacknowledged write, which may take effect up to `until`."""
-        self.open.append(_Open(version, until))
+        self.open.append(_PendingWrite(version, until))
 
     def possible(self) -> set[int]:
         """Return the versions that a read starting now may return."""
         return self.known | {write.version for write in self.open}
 
-    def trouble_ends(self, until: float) -> None:
+    def fault_ended(self, until: float) -> None:
         """Limit the deadline of all pending writes to `until` after a fault ends."""
         for write in self.open:
             write.until = min(write.until, until)
 
-    def saw(self, version: int, now: float) -> None:
+    def observe(self, version: int, now: float) -> None:
         """Record that a read returned this version, which must be a possible one."""
-        self._forget(now)
+        self._drop_expired(now)
         self.known = {version}
 
-    def _forget(self, now: float) -> None:
+    def _drop_expired(self, now: float) -> None:
         """Drop pending writes past their deadline, which have taken effect or never will."""
         self.open = [write for write in self.open if write.until > now]
 

@@ -37,7 +37,7 @@ class Verdict(NamedTuple):
     undecided: bool = False
 
 
-class TooWide(Exception):
+class SearchLimitExceeded(Exception):
     """Error raised when the search exceeds `CONFIGURATIONS_MAX` configurations."""
 
 
@@ -84,7 +84,7 @@ def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | 
     """
     few = without_unseen(operations)
     if len(few) < len(operations):
-        with contextlib.suppress(TooWide):
+        with contextlib.suppress(SearchLimitExceeded):
             if _check(few, rules) is None:
                 return None  # This is the common case, and the reduced check is much faster.
     return _check(operations, rules)
@@ -146,7 +146,7 @@ def _linearize(
                 visited.add(config)
                 stack.append(config)
         if len(visited) > CONFIGURATIONS_MAX:
-            raise TooWide
+            raise SearchLimitExceeded
     return done
 
 
@@ -159,7 +159,7 @@ def check(histories: Iterable[tuple[str, list[Operation]]], rules: Rules = apply
     for key, operations in histories:
         try:
             bad = check_key(operations, rules)
-        except TooWide:
+        except SearchLimitExceeded:
             undecided = True
             continue
         if bad is not None:

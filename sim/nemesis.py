@@ -42,7 +42,7 @@ class Nemesis:
             (faults.full_every_s, self._fill),
             (faults.write_error_every_s, self._fail_writes),
             (faults.unplug_every_s, self._unplug),
-            (faults.older_copy_after_s, self._put_back),
+            (faults.older_copy_after_s, self._restore_old_copy),
             (faults.clock_jump_every_s, self._jump),
         )
         for every_s, action in plans:
@@ -54,7 +54,7 @@ class Nemesis:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._cluster.calm()
+        self._cluster.clear_faults()
 
     async def _repeat(self, every_s: float, action) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
         while True:
@@ -89,7 +89,7 @@ class Nemesis:
 
     async def _rot(self) -> None:
         """Corrupt data on the failing disk."""
-        hit = self._rotting.platter.rot()
+        hit = self._rotting.disk_state.rot()
         if hit:
             self._note(f"rot {self._rotting.name} {hit}")
 
@@ -98,7 +98,7 @@ class Nemesis:
 
         The primary node is sometimes killed and restarted first.
         """
-        primary = self._cluster.keeper
+        primary = self._cluster.primary
         if primary is None:
             return
         if primary.up and self._rng.random() < 0.2:
@@ -109,11 +109,11 @@ class Nemesis:
         if primary.active:
             return
         intact = [node.number for node in self._cluster.nodes if not node.lost]
-        self._set_out(self._rng.sample(intact, self._rng.randint(3, len(intact))))
+        self._start_ring_change(self._rng.sample(intact, self._rng.randint(3, len(intact))))
 
-    def _set_out(self, numbers: list[int]) -> None:
+    def _start_ring_change(self, numbers: list[int]) -> None:
         """Set a ring goal with exactly these devices."""
-        primary = self._cluster.keeper
+        primary = self._cluster.primary
         assert primary is not None
         self._note(f"ring of {sorted(numbers)}")
         each = self._cluster.faults.devices_each
@@ -125,32 +125,32 @@ class Nemesis:
         """Wipe one ring device, once per run, and start a ring change that replaces it."""
         nodes = self._cluster.nodes
         inside = [device.id for device in self._cluster.newest.devices]
-        if self._wiped or self._cluster.keeper is None:
+        if self._wiped or self._cluster.primary is None:
             return
         self._wiped = True
         victim = self._rng.choice(inside)
         self._note(f"wipe o{victim}")
         nodes[victim].wipe()
         nodes[victim].start()
-        self._set_out([node.number for node in nodes if not node.lost])
+        self._start_ring_change([node.number for node in nodes if not node.lost])
 
     async def _fill(self) -> None:
         """Make a device temporarily full."""
         node = self._rng.choice(self._cluster.nodes)
         self._note(f"full {node.name}")
-        node.platter.capacity_bytes = node.platter.used_bytes() + self._rng.randint(
+        node.disk_state.capacity_bytes = node.disk_state.used_bytes() + self._rng.randint(
             0, FULL_RESERVE_BYTES
         )
         await asyncio.sleep(0.2 + 1.5 * self._rng.random())
-        node.platter.capacity_bytes = CAPACITY_BYTES
+        node.disk_state.capacity_bytes = CAPACITY_BYTES
 
     async def _fail_writes(self) -> None:
         """Fail a disk's writes temporarily. The kernel drops the unwritten pages."""
         node = self._rng.choice(self._cluster.nodes)
         self._note(f"write errors {node.name}")
-        node.platter.write_errno = errno.EIO
+        node.disk_state.write_errno = errno.EIO
         await asyncio.sleep(0.05 + 0.5 * self._rng.random())
-        node.platter.write_errno = 0
+        node.disk_state.write_errno = 0
 
     async def _unplug(self) -> None:
         """Unplug a disk from its running process and plug it in again later."""
@@ -161,15 +161,15 @@ class Nemesis:
         self._note(f"plug {node.name}")
         node.plug()
 
-    async def _put_back(self) -> None:
+    async def _restore_old_copy(self) -> None:
         """Restore the failing disk from an earlier copy."""
         node = self._rotting
-        copy = node.platter.copy()
+        copy = node.disk_state.copy()
         await asyncio.sleep(
             2 * COMMIT_S + 1.5 * self._rng.random()
         )  # By then, the machine has recorded newer state for the disk.
         self._note(f"older copy {node.name}")
-        node.put_back(copy)
+        node.restore_copy(copy)
         await asyncio.sleep(0.3 * self._rng.random())
         node.start()
 
@@ -188,7 +188,7 @@ class Nemesis:
         """Partition random nodes and proxies from the rest, in one or both directions."""
         names = list(self._cluster.processes)
         names += [proxy.name for proxy in self._cluster.proxies]
-        names += ["k0"] if self._cluster.keeper is not None else []
+        names += ["k0"] if self._cluster.primary is not None else []
         side = self._rng.sample(names, self._rng.randint(1, len(names) - 1))
         others = [name for name in names if name not in side]
         one_way = self._rng.random() < self._cluster.faults.one_way_rate

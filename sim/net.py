@@ -103,7 +103,7 @@ class Net:
         for transport in [t for t in self._transports if t.node == node]:
             transport.die()
 
-    def forget(self, transport: SimTransport) -> None:
+    def untrack(self, transport: SimTransport) -> None:
         """Stop tracking a closed connection."""
         self._transports.pop(transport, None)
 
@@ -186,7 +186,7 @@ class SimTransport(asyncio.Transport):
         if self._closed:
             return
         self._closed = True
-        self._net.forget(self)
+        self._net.untrack(self)
         if self.peer is not None:
             self._net.loop.call_later(self._net.latency(), self.peer._end)
 
@@ -196,7 +196,7 @@ class SimTransport(asyncio.Transport):
         if self._closed:
             return
         self._closed = True
-        self._net.forget(self)
+        self._net.untrack(self)
         self._net.loop.run_as(self.node, lambda: self.protocol.connection_lost(None))
 
     def pump(self) -> None:

@@ -38,7 +38,7 @@ from sim.loop import SimLoop
 from sim.moves import Mover
 from sim.nemesis import Nemesis
 from sim.uploads import Uploader
-from sim.workload import ACCOUNT, CONTAINERS, Client, Wrong, choose_keys, read_etag
+from sim.workload import ACCOUNT, CONTAINERS, Client, InvariantViolation, choose_keys, read_etag
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import ListQuery, ObjectName
@@ -115,12 +115,12 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
         )
         live = _live(cluster, history, log, uploads, version_history, keeper_count, moving=moving)
         loop.run_until_complete(live)
-    except Wrong as wrong:
+    except InvariantViolation as wrong:
         problem = f"whole: {wrong}"
     finally:
         loop.end()
         asyncio.set_event_loop(None)
-    problem = problem or _judge(history, loop, cluster) or _judge_versions(version_history)
+    problem = problem or _verify(history, loop, cluster) or _verify_versions(version_history)
     return Outcome(
         seed,
         _hash(history, log, loop),
@@ -191,7 +191,7 @@ async def _live(
     keys += added
     await _final_reads(cluster, history, keys)
     await _until_done(partial(_scrub, cluster))
-    await _until_done(partial(_rest, cluster))
+    await _until_done(partial(_require_ring_at_goal, cluster))
     await _until_done(partial(_repair, cluster))
     await _until_done(partial(_reclaim, cluster))
     await _sweep_all(cluster)
@@ -214,7 +214,9 @@ async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
             return
         except RingstackError as error:
             if loop.time() > deadline:
-                raise Wrong(f"alive: not healed after {HEAL_S:.0f} s: {error!r}") from None
+                raise InvariantViolation(
+                    f"alive: not healed after {HEAL_S:.0f} s: {error!r}"
+                ) from None
             await asyncio.sleep(0.1)
 
 
@@ -232,12 +234,12 @@ async def _final_reads(cluster: SimCluster, history: History, keys: list[ObjectN
             await _until_done(partial(_compare, store, listed, history, cluster.loop))
 
 
-async def _rest(cluster: SimCluster) -> None:
+async def _require_ring_at_goal(cluster: SimCluster) -> None:
     """Raise Unavailable until the ring reaches its goal.
 
     Replaced devices are then back and empty.
     """
-    primary = cluster.keeper
+    primary = cluster.primary
     if primary is not None and (primary.active or primary.epoch.joint):
         raise Unavailable(
             "Moving", f"the change to epoch {primary.epoch.number} is still in progress"
@@ -302,7 +304,7 @@ async def _sweep_all(cluster: SimCluster) -> None:
         left = _orphans(cluster)
         if not left:
             return
-    raise Wrong(f"swept: {left[0]} holds an unreferenced blob")
+    raise InvariantViolation(f"swept: {left[0]} holds an unreferenced blob")
 
 
 async def _sweep(cluster: SimCluster) -> None:
@@ -352,12 +354,12 @@ async def _compare(
         operation.finish(loop.now, h.OK)
     info = await store.count_container(ACCOUNT, container)
     if info.object_count != len(listed_etags):
-        raise Wrong(
+        raise InvariantViolation(
             f"converged: {container} counts {info.object_count} but lists {len(listed_etags)}"
         )
 
 
-def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
+def _verify(history: History, loop: SimLoop, cluster: SimCluster) -> str:
     if cluster.forgotten:
         return f"kept: {cluster.forgotten[0]}"
     if loop.failures:
@@ -368,7 +370,7 @@ def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
     return "linear: undecided" if verdict.undecided else ""
 
 
-def _judge_versions(history: History) -> str:
+def _verify_versions(history: History) -> str:
     verdict = linearizability.check(history.by_key().items(), versions.apply)
     if verdict.operation is not None:
         return f"versions: {verdict.key} cannot linearize {verdict.operation}"

@@ -80,9 +80,9 @@ class ObjectProcess:
         self._care = DeviceMaintenance(self.server, self._opened, self._usable)
         self._open_missing()
         asyncio.ensure_future(self.server.frames.listen(f"tcp:{self.name}:{PORT}"))  # noqa: RUF006
-        asyncio.ensure_future(self._open_often())  # noqa: RUF006
+        asyncio.ensure_future(self._open_forever())  # noqa: RUF006
 
-    async def _open_often(self) -> None:
+    async def _open_forever(self) -> None:
         while True:
             await asyncio.sleep(OPEN_S)
             self._open_missing()
@@ -97,13 +97,13 @@ class ObjectProcess:
                 self._care.begin(device)
 
     async def _usable(self, device: Device) -> bool:
-        platter = self._cluster.nodes[device.identity.device].platter
+        platter = self._cluster.nodes[device.identity.device].disk_state
         return not (platter.away or platter.write_errno)
 
     def kill(self, *, power_loss: bool) -> None:
         """Kill the process immediately. A power loss also discards unsynced data."""
         for node in self.nodes:
-            node.let_go()
+            node.release()
         self._cluster.net.cut_node(self.name)
         self._cluster.loop.cancel_node(self.name)
         self.server = None
@@ -127,10 +127,10 @@ class ObjectNode:
         self.name = f"o{number}"
         self.process = process
         process.nodes.append(self)
-        self.platter = DiskState(cluster.fork_rng(), cluster.faults)
-        self.platter.skip_sync = "skip-sync" in cluster.broken
-        self.platter.trust_cache = "cache-is-evidence" in cluster.broken
-        self.platter.ahead_bytes = 700
+        self.disk_state = DiskState(cluster.fork_rng(), cluster.faults)
+        self.disk_state.skip_sync = "skip-sync" in cluster.broken
+        self.disk_state.trust_cache = "cache-is-evidence" in cluster.broken
+        self.disk_state.ahead_bytes = 700
         self.index = MemoryIndex()
         # The open count and other device state that its machine has recorded.
         self._opened = 0
@@ -186,7 +186,7 @@ class ObjectNode:
         A wiped device must also wait until it has left the ring.
         """
         expected = any(device.id == self.number for device in self._cluster.newest.devices)
-        return not (self.platter.away or self.platter.write_errno or (self.lost and expected))
+        return not (self.disk_state.away or self.disk_state.write_errno or (self.lost and expected))
 
     def open(self, env: SimEnv) -> Device:
         """Recover and open the device for a process."""
@@ -194,8 +194,8 @@ class ObjectNode:
         if self.lost:
             self.lost, self._opened, self._noted = False, 0, Noted()
         if "damage-is-torn" in broken:
-            self.platter.cut_at_damage()
-        self._disk = SimDisk(self.platter)
+            self.disk_state.cut_at_damage()
+        self._disk = SimDisk(self.disk_state)
         identity = DeviceIdentity(self.number, self.name, "sim", PART_POWER, SEED)
         kind = next(
             (BROKEN_DEVICES[name] for name in sorted(broken & BROKEN_DEVICES.keys())), Device
@@ -207,7 +207,7 @@ class ObjectNode:
                 raise
             self.index = self.index.crash()  # Retry as the next open attempt would.
             device = kind(env, self._disk, self.index, identity)
-        device.release = self.let_go
+        device.release = self.release
         for mutant in broken & BROKEN_ACCEPTORS.keys():
             device.acceptor = BROKEN_ACCEPTORS[mutant](device.acceptor.floor_us)
         # With these mutants, the machine's own record would hide the bug.
@@ -218,14 +218,14 @@ class ObjectNode:
         self._device = device
         self._compare(device)
         self.scrub = Scrub(device, rate_bytes_s=SCRUB_BYTES_S)
-        self._tasks = [asyncio.ensure_future(self._commit_often(device))]
+        self._tasks = [asyncio.ensure_future(self._commit_forever(device))]
         if self._cluster.faults.rot_every_s:
-            self._tasks.append(asyncio.ensure_future(self._scrub_often(self.scrub)))
+            self._tasks.append(asyncio.ensure_future(self._scrub_forever(self.scrub)))
         if self._cluster.faults.compact_every_s:
-            self._tasks.append(asyncio.ensure_future(self._compact_often(device)))
+            self._tasks.append(asyncio.ensure_future(self._compact_forever(device)))
         return device
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Release the device after it was closed or its process ended."""
         if self._disk is None or self._device is None:
             return
@@ -262,11 +262,11 @@ class ObjectNode:
 
     def lose_memory(self) -> None:
         """Discard unsynced data and the untrusted index, which is rebuilt from the log."""
-        self.platter.crash()
+        self.disk_state.crash()
         if "index-trusted" not in self._cluster.broken:
             self.index = MemoryIndex()
 
-    async def _commit_often(self, device: Device) -> None:
+    async def _commit_forever(self, device: Device) -> None:
         while True:
             await asyncio.sleep(COMMIT_S)
             if device.uncommitted:
@@ -275,7 +275,7 @@ class ObjectNode:
                 device.log.close_group()
             self._noted = noted_of(device)
 
-    async def _compact_often(self, device: Device) -> None:
+    async def _compact_forever(self, device: Device) -> None:
         every_s = self._cluster.faults.compact_every_s
         while True:
             await asyncio.sleep(every_s)
@@ -283,7 +283,7 @@ class ObjectNode:
                 await compact.upkeep(device)
 
     @staticmethod
-    async def _scrub_often(scrub: Scrub) -> None:
+    async def _scrub_forever(scrub: Scrub) -> None:
         while True:
             await asyncio.sleep(SCRUB_S)
             await scrub.round()
@@ -310,26 +310,26 @@ class ObjectNode:
     def wipe(self) -> None:
         """Cut the power and erase the device."""
         self.kill(power_loss=True)
-        self.platter.wipe()
+        self.disk_state.wipe()
         self.index = MemoryIndex()
         self._held = {}
         self.lost = True
 
     def unplug(self) -> None:
         """Unplug the disk from its running process, losing unsynced data."""
-        self.platter.away = True
+        self.disk_state.away = True
         if self._disk is not None:
             self._disk.gone = True
-        self.platter.crash()
+        self.disk_state.crash()
         self.index.distrust()
 
     def plug(self) -> None:
         """Plug the disk in again."""
-        self.platter.away = False
+        self.disk_state.away = False
 
-    def put_back(self, copy: dict[str, bytes]) -> None:
+    def restore_copy(self, copy: dict[str, bytes]) -> None:
         """Cut the power and replace the disk's files with a `DiskState.copy` result."""
         self.kill(power_loss=True)
-        self.platter.wipe()
-        self.platter.files = {path: bytearray(data) for path, data in copy.items()}
+        self.disk_state.wipe()
+        self.disk_state.files = {path: bytearray(data) for path, data in copy.items()}
         self.index = MemoryIndex()

@@ -28,7 +28,7 @@ from sim.history import History
 from store.contract import Store
 from store.record import ObjectName
 
-PATIENCE_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
+TIMEOUT_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
 TRIES = 4
 GIVEN_UP_S = 60.0
 _SIGNED = Signed(Scope("", "", "", "", (), frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
@@ -124,7 +124,7 @@ class Uploader:
         tries: set[asyncio.Task[Response]] = set()
         for _ in range(TRIES):
             proxy = self._rng.choice(self._cluster.proxies)
-            patience_s = self._rng.choice(PATIENCE_S)
+            patience_s = self._rng.choice(TIMEOUT_S)
             if proxy.store is None:
                 await asyncio.sleep(patience_s)
                 continue

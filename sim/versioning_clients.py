@@ -17,7 +17,7 @@ from sim.cluster import SimCluster
 from sim.env import EPOCH_US, SimEnv
 from sim.history import History, Operation
 from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
-from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, Wrong, pieces
+from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, pieces
 from store import object_lock
 from store.cluster_store import ClusterStore
 from store.record import Draft, ListQuery, ObjectName
@@ -71,7 +71,7 @@ class VersioningClient:
         )
         await asyncio.wait([task])
         env.skew_us -= leap_us
-        if not task.cancelled() and isinstance(task.exception(), Wrong):
+        if not task.cancelled() and isinstance(task.exception(), InvariantViolation):
             raise task.exception()
 
     async def _enable(self, store: ClusterStore) -> None:
@@ -186,7 +186,7 @@ async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -
     body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
     if etag != stored.record.etag:
-        raise Wrong(f"{key.name}: a version differs from the data written")
+        raise InvariantViolation(f"{key.name}: a version differs from the data written")
     return etag
 
 
@@ -209,4 +209,6 @@ async def verify_final_state(store: ClusterStore, history: History, cluster: Sim
         operation.finish(cluster.loop.now, h.OK)
         for etag, version_id in rows:
             if etag != MARKER and await read(store, key, version_id) != etag:
-                raise Wrong(f"{key.name}: the body of a version does not match its listing")
+                raise InvariantViolation(
+                    f"{key.name}: the body of a version does not match its listing"
+                )

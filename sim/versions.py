@@ -25,13 +25,13 @@ NEWER_KEPT = 1
 class Version(NamedTuple):
     """One version.
 
-    `etag` is MARKER for a delete marker. `may_go` means that the lifecycle rule may have removed
-    the version.
+    `etag` is MARKER for a delete marker. `may_expire` means that the lifecycle rule may have
+    removed the version.
     """
 
     etag: str
     is_locked: bool = False
-    may_go: bool = False
+    may_expire: bool = False
 
 
 class State(NamedTuple):
@@ -64,7 +64,7 @@ def apply(operation: Operation, state: State | None) -> tuple[bool, State | None
         target = next((version for version in versions if version.etag == operation.expected), None)
         after = State(is_kept, tuple(version for version in versions if version is not target))
         holds = kind == TAKE if target is None else not target.is_locked
-        if outcome == h.REFUSED and target is not None and target.may_go:
+        if outcome == h.REFUSED and target is not None and target.may_expire:
             return True, after  # The version had already expired.
     if outcome == h.REFUSED:
         return not holds, state
@@ -75,7 +75,7 @@ def _aged(versions: tuple[Version, ...]) -> tuple[Version, ...]:
     """Mark the versions that the lifecycle rule may expire."""
     retained, old = versions[: NEWER_KEPT + 1], versions[NEWER_KEPT + 1 :]
     return *retained, *(
-        version if version.is_locked else version._replace(may_go=True) for version in old
+        version if version.is_locked else version._replace(may_expire=True) for version in old
     )
 
 
@@ -86,8 +86,8 @@ def _read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...
     """
     for number, version in enumerate(versions):
         if version.etag == (etag or MARKER):
-            return version._replace(may_go=False), *versions[number + 1 :]
-        if not version.may_go:
+            return version._replace(may_expire=False), *versions[number + 1 :]
+        if not version.may_expire:
             return None
     return () if etag is None else None
 
@@ -99,8 +99,8 @@ def _listed(versions: tuple[Version, ...], etags: str) -> tuple[Version, ...] | 
     for version in versions:
         if rest and version.etag == rest[0]:
             is_kept = len(left) <= NEWER_KEPT
-            left.append(version._replace(may_go=False) if is_kept else version)
+            left.append(version._replace(may_expire=False) if is_kept else version)
             del rest[0]
-        elif not version.may_go:
+        elif not version.may_expire:
             return None
     return None if rest else tuple(left)

@@ -38,7 +38,7 @@ SERIES = "log/"
 NEW_RATE = 0.6
 
 
-class Wrong(Exception):
+class InvariantViolation(Exception):
     """Error raised when a client observes an invariant violation."""
 
 
@@ -85,7 +85,7 @@ async def read_etag(store: ClusterStore, key: ObjectName) -> str:
     if stored.record.etag.endswith("-1"):
         etag = joined_etag(body)
     if etag != stored.record.etag or len(body) != stored.record.size:
-        raise Wrong(f"{key.name}: the body differs from the data written")
+        raise InvariantViolation(f"{key.name}: the body differs from the data written")
     return etag
 
 
@@ -143,7 +143,7 @@ class Client:
         )
         # The proxy may die during the operation. The client then only sees a missing response.
         await asyncio.wait([task])
-        if not task.cancelled() and isinstance(task.exception(), Wrong):
+        if not task.cancelled() and isinstance(task.exception(), InvariantViolation):
             raise task.exception()
 
     def _next(self) -> ObjectName:

@@ -4,16 +4,16 @@ The endpoint is for the operator of the control plane machine. It is served only
 local socket, to callers with the cluster key.
 
 A single check of a busy cloud also reports operations in progress. A difference counts only if a
-second check, some seconds later, reports it again (`apid.check.compare.lasting`).
+second check, some seconds later, reports it again (`apid.check.compare.persistent_differences`).
 """
 
 from __future__ import annotations
 
 import msgspec
 
-from apid.check.compare import Difference, compare, lasting
+from apid.check.compare import Difference, compare, persistent_differences
 from apid.check.gather import gather
-from apid.check.repair import MENDERS, Services
+from apid.check.repair import REPAIRERS, Services
 from core import limits
 from core.api.app import error_response
 from core.api.fault import JSON, Fault
@@ -65,7 +65,7 @@ class Checker:
     def __init__(self, services: Services) -> None:
         self._services = services
 
-    async def look(self) -> CheckResult:
+    async def check(self) -> CheckResult:
         """Run one consistency check over all resources.
 
         Raises:
@@ -84,20 +84,22 @@ class Checker:
         """Check again, and repair the requested differences that still exist."""
         mended: list[Difference] = []
         failed: list[str] = []
-        for difference in lasting(request.differences, (await self.look()).differences):
+        for difference in persistent_differences(
+            request.differences, (await self.check()).differences
+        ):
             if not difference.mend or (
                 difference.asked and difference.about["id"] not in request.remove
             ):
                 continue
             try:
-                await MENDERS[difference.code](self._services, difference.about)
+                await REPAIRERS[difference.code](self._services, difference.about)
             except RingstackError as error:
                 failed.append(f"{difference.text}: {error.message}")
             else:
                 mended.append(difference)
         return RepairResult(tuple(mended), tuple(failed))
 
-    def before(self, others: Handler) -> Handler:
+    def wrap(self, others: Handler) -> Handler:
         """Return a handler that serves `/check` and passes other requests to `others`."""
 
         async def handle(request: Request) -> Response:
@@ -107,7 +109,7 @@ class Checker:
             if caller is None or caller.node:
                 return error_response(Fault(403, "Run this check on the control plane node."))
             try:
-                return Response(200, [JSON], msgspec.json.encode(await self._answer(request)))
+                return Response(200, [JSON], msgspec.json.encode(await self._respond(request)))
             except msgspec.MsgspecError as error:
                 return error_response(Fault(400, f"The request is malformed: {error}"))
             except RingstackError as error:
@@ -115,8 +117,8 @@ class Checker:
 
         return handle
 
-    async def _answer(self, request: Request) -> msgspec.Struct:
+    async def _respond(self, request: Request) -> msgspec.Struct:
         if request.method == "GET":
-            return await self.look()
+            return await self.check()
         raw = await request.body.read_all(limits.FRAME_BYTES_MAX)
         return await self.repair(msgspec.json.decode(raw, type=RepairRequest))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from apid.check.facts import COLUMNS, SEEN, Facts
+from apid.check.facts import COLUMNS, OBSERVED, Facts
 from apid.check.rules import BUSY, RULES, VIEWS, Rule
 
 
@@ -37,7 +37,7 @@ class Difference(msgspec.Struct, frozen=True):
 
 def compare(facts: Facts) -> list[Difference]:
     """Return all differences in `facts`, except for resources with an active job."""
-    db = opened(facts)
+    db = open_facts_database(facts)
     try:
         busy = {value for (value,) in db.execute(BUSY)}
         return [difference for difference in differences(db, RULES) if not difference.ids & busy]
@@ -45,10 +45,10 @@ def compare(facts: Facts) -> list[Difference]:
         db.close()
 
 
-def opened(
+def open_facts_database(
     facts: Facts,
     columns: Mapping[str, str] = COLUMNS,
-    observed: Mapping[str, str] = SEEN,
+    observed: Mapping[str, str] = OBSERVED,
     views: Mapping[str, str] = VIEWS,
 ) -> sqlite3.Connection:
     """Return an in-memory database with the given tables and views, holding `facts`."""
@@ -79,7 +79,7 @@ def add_views(db: sqlite3.Connection, views: Mapping[str, str] = VIEWS) -> None:
 def differences(db: sqlite3.Connection, rules: Mapping[str, Rule]) -> list[Difference]:
     """Run `rules` and return the differences that they find.
 
-    The database must contain the service tables, the tables of `SEEN` and the views.
+    The database must contain the service tables, the tables of `OBSERVED` and the views.
     """
     results = []
     for code, rule in rules.items():
@@ -92,7 +92,9 @@ def differences(db: sqlite3.Connection, rules: Mapping[str, Rule]) -> list[Diffe
     return results
 
 
-def lasting(before: Iterable[Difference], now: Iterable[Difference]) -> list[Difference]:
+def persistent_differences(
+    before: Iterable[Difference], now: Iterable[Difference]
+) -> list[Difference]:
     """Return the differences in `now` that were also in `before`, unchanged.
 
     The other differences are assumed to be transient.

@@ -1,7 +1,7 @@
 """Schema of the compared data: service tables and observed state. Pure.
 
 The observed state comes from the hosts, the block daemons and the ring. Service tables keep their
-names. The tables of `SEEN` are in the SQL schema `seen`.
+names. The tables of `OBSERVED` are in the SQL schema `seen`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ COLUMNS: Mapping[str, str] = {
     "network_host": "host, kept",
 }
 
-SEEN: Mapping[str, str] = {
+OBSERVED: Mapping[str, str] = {
     "now": "us",
     "host": "name",  # Hosts that reported recently.
     "machine": "server_id, host, power",

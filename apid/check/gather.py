@@ -21,7 +21,7 @@ from core.sql.database import Connection
 from volume.contract import VolumeInfo
 
 AT_ONCE = 500  # Rows to fetch before yielding to other tasks.
-ASKED_AT_ONCE = 8
+QUERY_CONCURRENCY = 8
 Values = tuple[object, ...]
 
 
@@ -139,7 +139,7 @@ async def _backups(
     A backup also counts as present if the lookup fails.
     """
     columns = [column.strip() for column in COLUMNS["block_backup"].split(",")]
-    places = asyncio.Semaphore(ASKED_AT_ONCE)
+    places = asyncio.Semaphore(QUERY_CONCURRENCY)
 
     async def is_there(row: Values) -> bool:
         backup = dict(zip(columns, row, strict=True))

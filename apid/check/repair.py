@@ -67,13 +67,13 @@ class Services(NamedTuple):
             yield db
 
     @property
-    def own(self) -> RequestContext:
+    def service_context(self) -> RequestContext:
         """The request context for the block storage service's internal operations."""
         return RequestContext(self.block.policy, SERVICE)
 
 
 # The second argument is the row of a difference.
-Mender = Callable[[Services, Any], Awaitable[None]]
+Repairer = Callable[[Services, Any], Awaitable[None]]
 
 
 async def end_attachment(services: Services, about: Row) -> None:
@@ -155,7 +155,9 @@ async def end_status(kind: Kind, services: Services, about: Row) -> None:
         row = await rows.by_id(db, kind.table, name)
         if row is not None and row["status"] == "deleting":
             job = f"{kind.name}.delete"
-            await blockd.db.job_queue.add(db, block, services.own, job, name, deadline_s=DELETE_S)
+            await blockd.db.job_queue.add(
+                db, block, services.service_context, job, name, deadline_s=DELETE_S
+            )
             return
         for event in kind.ends:
             if await kind.move(db, block, name, event):
@@ -165,14 +167,21 @@ async def end_status(kind: Kind, services: Services, about: Row) -> None:
 async def remove_data(services: Services, about: Row) -> None:
     """Queue a job that deletes a ring volume if nothing refers to it."""
     async with services.write(about["id"]) as db:
-        await blockd.db.job_queue.add(db, services.block, services.own, "volume.tidy", about["id"])
+        await blockd.db.job_queue.add(
+            db, services.block, services.service_context, "volume.tidy", about["id"]
+        )
 
 
 async def remove_position(services: Services, about: Row) -> None:
     """Queue a job that unpins a position pinned internally by block storage."""
     async with services.write(about["for_id"]) as db:
         await blockd.db.job_queue.add(
-            db, services.block, services.own, "volume.unpin", about["volume_id"], pin=about["pin"]
+            db,
+            services.block,
+            services.service_context,
+            "volume.unpin",
+            about["volume_id"],
+            pin=about["pin"],
         )
 
 
@@ -298,7 +307,7 @@ async def delete_job(services: Services, about: Row) -> None:
             await rows.delete(db, queue.table, *same, queue.table.c.owner.is_(None))
 
 
-MENDERS: Mapping[str, Mender] = {
+REPAIRERS: Mapping[str, Repairer] = {
     "volume-left-over": remove_data,
     "image-left-over": remove_image_data,
     "position-left-over": remove_position,

@@ -17,7 +17,7 @@ import msgspec
 from apid.iam import entities, keys, policies, sts
 from apid.iam.authentication import CONTEXT, HOLDER, sigv4_authenticator
 from apid.iam.operation import Operation
-from apid.iam.request import IamRequest, Result, not_built
+from apid.iam.request import IamRequest, Result, not_implemented
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import changed
@@ -72,9 +72,9 @@ class QueryApi:
 
     def routes(self) -> list[Route]:
         """Return the single route. The action is a request parameter."""
-        return [Route("POST", "/", OWN, self.answer, streams=True)]
+        return [Route("POST", "/", OWN, self.dispatch, streams=True)]
 
-    async def answer(self, call: ApiRequest) -> ApiResponse:
+    async def dispatch(self, call: ApiRequest) -> ApiResponse:
         """Run the action that the request names.
 
         Raises:
@@ -86,17 +86,17 @@ class QueryApi:
             raise QueryFault("MissingAction", "The request has no Action.")
         operation = self._service.operations.get(action)
         if operation is None:
-            raise not_built(f"The action {action[:80]}")
+            raise not_implemented(f"The action {action[:80]}")
         for name, value in parameters.items():
             if name not in operation.parameters and not SIGNED.fullmatch(name) and value:
-                raise not_built(f"The parameter {name[:80]} of {action}")
+                raise not_implemented(f"The parameter {name[:80]} of {action}")
         holder: KeyReply = call.request.context[HOLDER]
         if not holder.identity.project_id or holder.identity.access_limited:
             raise QueryFault(
                 "AccessDenied", "Credentials with access rules cannot be used with this API.", 403
             )
         if self._service is IAM:
-            _check_may(call, holder, action, parameters, changes=operation.changes)
+            _authorize(call, holder, action, parameters, changes=operation.changes)
         try:
             result = await self._done(call, operation, holder, parameters)
         except Fault:
@@ -131,7 +131,7 @@ class QueryApi:
         return number
 
 
-def _check_may(
+def _authorize(
     call: ApiRequest, holder: KeyReply, action: str, parameters: Mapping[str, Any], *, changes: bool
 ) -> None:
     """Raise QueryFault unless the caller may perform the IAM action.
@@ -181,10 +181,10 @@ async def for_stack(
 def open_iam(authority: Authority, installation: Installation, config: Config) -> list[App]:
     """Return the IAM and STS applications."""
     policy = Policy(RULES, installation.policy / "iam.yaml")
-    return [make_app(authority, policy, service, api_url(config)) for service in (IAM, STS)]
+    return [create_app(authority, policy, service, api_url(config)) for service in (IAM, STS)]
 
 
-def make_app(authority: Authority, policy: Policy, service: Service, address: str) -> App:
+def create_app(authority: Authority, policy: Policy, service: Service, address: str) -> App:
     """Create the application for IAM or STS.
 
     `address` (`http://host:port`) is the default for requests that do not name one.

@@ -8,7 +8,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
-from apid.iam.operation import Operation, changing, listing, reading
+from apid.iam.operation import Operation, list_operation, read_operation, write_operation
 from apid.iam.request import (
     IamRequest,
     Result,
@@ -78,7 +78,7 @@ async def create(request: IamRequest, kind: str) -> Result:
 
 
 def _session_max_s(request: IamRequest) -> int:
-    return request.number_of("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
+    return request.integer("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
 
 
 async def show(iam_request: IamRequest, kind: str) -> Result:
@@ -92,7 +92,7 @@ async def show(iam_request: IamRequest, kind: str) -> Result:
 
 async def show_user(request: IamRequest) -> Result:
     """Handle GetUser. Without a user name, return the caller."""
-    if "UserName" in request.given:
+    if "UserName" in request.parameters:
         return await show(request, USER)
     identity = request.holder.identity
     if request.holder.role:
@@ -125,9 +125,9 @@ async def update(request: IamRequest, kind: str) -> Result:
     row = await get_entity(request, kind)
     changes = {}
     new_name = f"New{kind.capitalize()}Name"
-    if new_name in request.given:
+    if new_name in request.parameters:
         changes["name"] = request.text(new_name, NAMES[kind])
-    if "NewPath" in request.given:
+    if "NewPath" in request.parameters:
         changes["path"] = request.text("NewPath", PATH)
     await members.update(request.db, request.authority, row, changes)
     return None
@@ -137,14 +137,14 @@ async def update_role(request: IamRequest) -> Result:
     """Handle UpdateRole and UpdateRoleDescription."""
     row = await get_entity(request, ROLE)
     changes: Row = {}
-    if "Description" in request.given:
+    if "Description" in request.parameters:
         changes["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
-    if "MaxSessionDuration" in request.given:
+    if "MaxSessionDuration" in request.parameters:
         changes["session_max_s"] = _session_max_s(request)
     new = await members.update(request.db, request.authority, row, changes)
     return (
         {"Role": render_entity(request, new)}
-        if request.given.get("Action") == "UpdateRoleDescription"
+        if request.parameters.get("Action") == "UpdateRoleDescription"
         else {}
     )
 
@@ -212,7 +212,7 @@ async def list_groups_of(request: IamRequest) -> Result:
     return {"Groups": [render_entity(request, row) for row in page_rows], **more}
 
 
-async def join(request: IamRequest) -> Result:
+async def add_user_to_group(request: IamRequest) -> Result:
     """Handle AddUserToGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
     await members.join(request.db, request.authority, group, user)
@@ -220,7 +220,7 @@ async def join(request: IamRequest) -> Result:
     return None
 
 
-async def leave(request: IamRequest) -> Result:
+async def remove_user_from_group(request: IamRequest) -> Result:
     """Handle RemoveUserFromGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
     await members.leave(request.db, request.authority, group, user)
@@ -236,7 +236,7 @@ async def list_nothing(request: IamRequest, element: str) -> Result:
     Clients call these list actions before they delete a user or role.
     """
     for kind in (USER, ROLE):
-        if f"{kind.capitalize()}Name" in request.given:
+        if f"{kind.capitalize()}Name" in request.parameters:
             await get_entity(request, kind)
     return {element: [], "IsTruncated": False}
 
@@ -250,33 +250,33 @@ async def no_password(request: IamRequest) -> Result:
 def operations() -> dict[str, Operation]:
     """Return this module's operations by action name."""
     table = {
-        "GetUser": reading(show_user, "UserName"),
-        "GetRole": reading(partial(show, kind=ROLE), "RoleName"),
-        "GetGroup": listing(get_group, "GroupName"),
-        "ListGroupsForUser": listing(list_groups_of, "UserName"),
-        "AddUserToGroup": changing(join, "GroupName", "UserName"),
-        "RemoveUserFromGroup": changing(leave, "GroupName", "UserName"),
-        "UpdateRole": changing(update_role, "RoleName", "Description", "MaxSessionDuration"),
-        "UpdateRoleDescription": changing(update_role, "RoleName", "Description"),
-        "UpdateAssumeRolePolicy": changing(update_trust, "RoleName", "PolicyDocument"),
-        "GetLoginProfile": reading(no_password, "UserName"),
-        "DeleteLoginProfile": changing(no_password, "UserName"),
+        "GetUser": read_operation(show_user, "UserName"),
+        "GetRole": read_operation(partial(show, kind=ROLE), "RoleName"),
+        "GetGroup": list_operation(get_group, "GroupName"),
+        "ListGroupsForUser": list_operation(list_groups_of, "UserName"),
+        "AddUserToGroup": write_operation(add_user_to_group, "GroupName", "UserName"),
+        "RemoveUserFromGroup": write_operation(remove_user_from_group, "GroupName", "UserName"),
+        "UpdateRole": write_operation(update_role, "RoleName", "Description", "MaxSessionDuration"),
+        "UpdateRoleDescription": write_operation(update_role, "RoleName", "Description"),
+        "UpdateAssumeRolePolicy": write_operation(update_trust, "RoleName", "PolicyDocument"),
+        "GetLoginProfile": read_operation(no_password, "UserName"),
+        "DeleteLoginProfile": write_operation(no_password, "UserName"),
     }
     trust = ("AssumeRolePolicyDocument", "Description", "MaxSessionDuration")
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
         name = f"{noun}Name"
         more = {USER: ("Tags",), GROUP: (), ROLE: ("Tags", *trust)}[kind]
-        table[f"Create{noun}"] = changing(partial(create, kind=kind), name, "Path", *more)
-        table[f"List{noun}s"] = listing(partial(list_all, kind=kind), "PathPrefix")
-        table[f"Delete{noun}"] = changing(partial(delete, kind=kind), name)
+        table[f"Create{noun}"] = write_operation(partial(create, kind=kind), name, "Path", *more)
+        table[f"List{noun}s"] = list_operation(partial(list_all, kind=kind), "PathPrefix")
+        table[f"Delete{noun}"] = write_operation(partial(delete, kind=kind), name)
         if kind != ROLE:
             both = (name, f"New{name}", "NewPath")
-            table[f"Update{noun}"] = changing(partial(update, kind=kind), *both)
+            table[f"Update{noun}"] = write_operation(partial(update, kind=kind), *both)
         if kind != GROUP:
-            table[f"Tag{noun}"] = changing(partial(tag, kind=kind), name, "Tags")
-            table[f"Untag{noun}"] = changing(partial(untag, kind=kind), name, "TagKeys")
-            table[f"List{noun}Tags"] = listing(partial(list_tags, kind=kind), name)
+            table[f"Tag{noun}"] = write_operation(partial(tag, kind=kind), name, "Tags")
+            table[f"Untag{noun}"] = write_operation(partial(untag, kind=kind), name, "TagKeys")
+            table[f"List{noun}Tags"] = list_operation(partial(list_tags, kind=kind), name)
     for action, element, *parameters in (
         ("ListAccountAliases", "AccountAliases"),
         ("ListInstanceProfilesForRole", "InstanceProfiles", "RoleName"),
@@ -286,5 +286,5 @@ def operations() -> dict[str, Operation]:
         ("ListSigningCertificates", "Certificates", "UserName"),
         ("ListVirtualMFADevices", "VirtualMFADevices", "AssignmentStatus"),
     ):
-        table[action] = listing(partial(list_nothing, element=element), *parameters)
+        table[action] = list_operation(partial(list_nothing, element=element), *parameters)
     return table

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from apid.iam.entities import get_entity
-from apid.iam.operation import Operation, changing, listing
+from apid.iam.operation import Operation, list_operation, write_operation
 from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts.members import USER, changed
 from authd.credential import credentials
@@ -49,7 +49,7 @@ async def _user(request: IamRequest) -> Row:
     Unlike in AWS, `UserName` is required and does not default to the caller. Raises the same errors
     as `get_entity`.
     """
-    if "UserName" not in request.given:
+    if "UserName" not in request.parameters:
         raise invalid(
             "Specify an IAM user. To create keys for your own user, run: openstack ec2 "
             "credentials create"
@@ -113,8 +113,8 @@ async def delete(request: IamRequest) -> Result:
 def operations() -> dict[str, Operation]:
     """Return this module's operations by action name."""
     return {
-        "CreateAccessKey": changing(create, "UserName"),
-        "ListAccessKeys": listing(list_all, "UserName"),
-        "UpdateAccessKey": changing(update, "UserName", "AccessKeyId", "Status"),
-        "DeleteAccessKey": changing(delete, "UserName", "AccessKeyId"),
+        "CreateAccessKey": write_operation(create, "UserName"),
+        "ListAccessKeys": list_operation(list_all, "UserName"),
+        "UpdateAccessKey": write_operation(update, "UserName", "AccessKeyId", "Status"),
+        "DeleteAccessKey": write_operation(delete, "UserName", "AccessKeyId"),
     }

@@ -19,16 +19,16 @@ class Operation(NamedTuple):
     changes: bool = False
 
 
-def reading(handler: Handler, *parameters: str) -> Operation:
+def read_operation(handler: Handler, *parameters: str) -> Operation:
     """Return a read-only operation."""
     return Operation(handler, frozenset(parameters))
 
 
-def listing(handler: Handler, *parameters: str) -> Operation:
+def list_operation(handler: Handler, *parameters: str) -> Operation:
     """Return a read-only operation that accepts pagination parameters."""
     return Operation(handler, PAGED | set(parameters))
 
 
-def changing(handler: Handler, *parameters: str) -> Operation:
+def write_operation(handler: Handler, *parameters: str) -> Operation:
     """Return an operation that modifies state."""
     return Operation(handler, frozenset(parameters), changes=True)

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from apid.iam.entities import DESCRIPTION_CHARS_MAX, get_entity
 from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
-from apid.iam.operation import Operation, changing, listing, reading
+from apid.iam.operation import Operation, list_operation, read_operation, write_operation
 from apid.iam.request import (
     IamRequest,
     Result,
@@ -280,7 +280,7 @@ async def list_holders(request: IamRequest) -> Result:
         "EntityFilter", re.compile("User|Role|Group|LocalManagedPolicy|AWSManagedPolicy"), "User"
     )
     entity_rows = await policies.holders(request.db, request.project_id, row["id"])
-    if "EntityFilter" in request.given:
+    if "EntityFilter" in request.parameters:
         entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
     page_rows, more = request.page().of(entity_rows, "id")
     rendered: dict[str, Any] = {}
@@ -331,37 +331,37 @@ def operations() -> dict[str, Operation]:
     """Return this module's operations by action name."""
     version_parameters = ("PolicyArn", "VersionId")
     table = {
-        "CreatePolicy": changing(
+        "CreatePolicy": write_operation(
             create, "PolicyName", "Path", "PolicyDocument", "Description", "Tags"
         ),
-        "GetPolicy": reading(show, "PolicyArn"),
-        "ListPolicies": listing(list_all, "Scope", "OnlyAttached", "PathPrefix"),
-        "DeletePolicy": changing(delete, "PolicyArn"),
-        "TagPolicy": changing(tag, "PolicyArn", "Tags"),
-        "UntagPolicy": changing(untag, "PolicyArn", "TagKeys"),
-        "ListPolicyTags": listing(list_tags, "PolicyArn"),
-        "CreatePolicyVersion": changing(
+        "GetPolicy": read_operation(show, "PolicyArn"),
+        "ListPolicies": list_operation(list_all, "Scope", "OnlyAttached", "PathPrefix"),
+        "DeletePolicy": write_operation(delete, "PolicyArn"),
+        "TagPolicy": write_operation(tag, "PolicyArn", "Tags"),
+        "UntagPolicy": write_operation(untag, "PolicyArn", "TagKeys"),
+        "ListPolicyTags": list_operation(list_tags, "PolicyArn"),
+        "CreatePolicyVersion": write_operation(
             create_version, "PolicyArn", "PolicyDocument", "SetAsDefault"
         ),
-        "GetPolicyVersion": reading(show_version, *version_parameters),
-        "ListPolicyVersions": listing(list_versions, "PolicyArn"),
-        "SetDefaultPolicyVersion": changing(set_default, *version_parameters),
-        "DeletePolicyVersion": changing(delete_version, *version_parameters),
-        "ListEntitiesForPolicy": listing(list_holders, "PolicyArn", "EntityFilter"),
+        "GetPolicyVersion": read_operation(show_version, *version_parameters),
+        "ListPolicyVersions": list_operation(list_versions, "PolicyArn"),
+        "SetDefaultPolicyVersion": write_operation(set_default, *version_parameters),
+        "DeletePolicyVersion": write_operation(delete_version, *version_parameters),
+        "ListEntitiesForPolicy": list_operation(list_holders, "PolicyArn", "EntityFilter"),
     }
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
         name = f"{noun}Name"
         both = (name, "PolicyName")
         table |= {
-            f"Attach{noun}Policy": changing(partial(attach, kind=kind), name, "PolicyArn"),
-            f"Detach{noun}Policy": changing(partial(detach, kind=kind), name, "PolicyArn"),
-            f"ListAttached{noun}Policies": listing(
+            f"Attach{noun}Policy": write_operation(partial(attach, kind=kind), name, "PolicyArn"),
+            f"Detach{noun}Policy": write_operation(partial(detach, kind=kind), name, "PolicyArn"),
+            f"ListAttached{noun}Policies": list_operation(
                 partial(list_attached, kind=kind), name, "PathPrefix"
             ),
-            f"Put{noun}Policy": changing(partial(put, kind=kind), *both, "PolicyDocument"),
-            f"Get{noun}Policy": reading(partial(show_inline, kind=kind), *both),
-            f"List{noun}Policies": listing(partial(list_inline, kind=kind), name),
-            f"Delete{noun}Policy": changing(partial(delete_inline, kind=kind), *both),
+            f"Put{noun}Policy": write_operation(partial(put, kind=kind), *both, "PolicyDocument"),
+            f"Get{noun}Policy": read_operation(partial(show_inline, kind=kind), *both),
+            f"List{noun}Policies": list_operation(partial(list_inline, kind=kind), name),
+            f"Delete{noun}Policy": write_operation(partial(delete_inline, kind=kind), *both),
         }
     return table

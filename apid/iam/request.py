@@ -37,7 +37,7 @@ def invalid(message: str) -> QueryFault:
     return QueryFault("ValidationError", message)
 
 
-def not_built(feature: str) -> QueryFault:
+def not_implemented(feature: str) -> QueryFault:
     """Return the 501 error for an AWS feature that is not implemented."""
     return QueryFault("NotImplemented", f"{feature[:100]} is not supported", 501)
 
@@ -68,15 +68,15 @@ class Page(NamedTuple):
 class IamRequest(NamedTuple):
     """An authenticated IAM or STS request.
 
-    `number` is the account number, `given` holds the request parameters and `db` is the transaction
-    for the whole request. `context` holds the values that policy conditions can test.
+    `number` is the account number, and `db` is the transaction for the whole request. `context`
+    holds the values that policy conditions can test.
     """
 
     authority: Service
     db: Connection
     holder: KeyReply
     number: str
-    given: Mapping[str, Any]
+    parameters: Mapping[str, Any]
     context: Mapping[str, Sequence[str]]
 
     @property
@@ -86,7 +86,7 @@ class IamRequest(NamedTuple):
 
     def text(self, name: str, form: re.Pattern[str], default: str | None = None) -> str:
         """Return a parameter that must match the pattern `form`, or raise QueryFault."""
-        value = self.given.get(name, default)
+        value = self.parameters.get(name, default)
         if value is None:
             raise invalid(f"{name} must not be null")
         if not isinstance(value, str) or form.fullmatch(value) is None:
@@ -95,12 +95,12 @@ class IamRequest(NamedTuple):
 
     def long_text(self, name: str, chars_max: int, default: str = "") -> str:
         """Return free text of at most `chars_max` characters, or raise QueryFault."""
-        value = self.given.get(name, default)
+        value = self.parameters.get(name, default)
         if not isinstance(value, str) or len(value) > chars_max or "\0" in value:
             raise invalid(f"{name} must have length less than or equal to {chars_max}")
         return value
 
-    def number_of(self, name: str, default: int, least: int, most: int) -> int:
+    def integer(self, name: str, default: int, least: int, most: int) -> int:
         """Return an integer parameter within the given bounds, or raise QueryFault."""
         value = int(self.text(name, NUMBER, str(default)))
         if not least <= value <= most:
@@ -118,11 +118,11 @@ class IamRequest(NamedTuple):
             after = base64.urlsafe_b64decode(marker).decode()
         except (binascii.Error, ValueError):
             raise invalid("Invalid Marker") from None
-        return Page(after, self.number_of("MaxItems", ITEMS, 1, ITEMS_MAX))
+        return Page(after, self.integer("MaxItems", ITEMS, 1, ITEMS_MAX))
 
     def tags(self) -> dict[str, str]:
         """Return the `Tags` parameter as a dictionary, or raise QueryFault."""
-        raw_tags = self.given.get("Tags") or []
+        raw_tags = self.parameters.get("Tags") or []
         parsed = {}
         for tag in raw_tags if isinstance(raw_tags, list) else [None]:
             key = tag.get("Key") if isinstance(tag, dict) else None
@@ -136,7 +136,7 @@ class IamRequest(NamedTuple):
 
     def tag_keys(self) -> list[str]:
         """Return the `TagKeys` parameter, or raise QueryFault."""
-        keys = self.given.get("TagKeys") or []
+        keys = self.parameters.get("TagKeys") or []
         if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
             raise invalid("TagKeys is malformed")
         return keys

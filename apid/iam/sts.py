@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from apid.iam.names import SHORT_NAME, arn, arn_of
-from apid.iam.operation import Operation, reading
+from apid.iam.operation import Operation, read_operation
 from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
@@ -79,7 +79,7 @@ async def session_token(request: IamRequest) -> Result:
         raise QueryFault(
             "AccessDenied", "Cannot call GetSessionToken with session credentials", 403
         )
-    seconds = request.number_of("DurationSeconds", SESSION_S, LEAST_S, SESSION_MAX_S)
+    seconds = request.integer("DurationSeconds", SESSION_S, LEAST_S, SESSION_MAX_S)
     issued = sessions.issue_session(request.authority, request.holder.identity.access_key, seconds)
     return {"Credentials": _render_credentials(issued)}
 
@@ -95,7 +95,7 @@ async def assume_role(request: IamRequest) -> Result:
     name = request.text("RoleSessionName", SESSION_NAME)
     role = await _role(request, text)
     context = {**request.context, "sts:rolesessionname": (name,)}
-    if "ExternalId" in request.given:
+    if "ExternalId" in request.parameters:
         context["sts:externalid"] = (request.text("ExternalId", EXTERNAL_ID),)
     principal = principal_of(request)
     context |= context_of(principal)
@@ -108,7 +108,7 @@ async def assume_role(request: IamRequest) -> Result:
         raise QueryFault("AccessDenied", message, 403)
     is_chained = bool(request.holder.role)
     longest = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]
-    seconds = request.number_of("DurationSeconds", min(ROLE_S, longest), LEAST_S, longest)
+    seconds = request.integer("DurationSeconds", min(ROLE_S, longest), LEAST_S, longest)
     issued = sessions.issue_session(
         request.authority,
         request.holder.identity.access_key,
@@ -163,9 +163,9 @@ def _session_policy(request: IamRequest) -> str:
 
 
 OPERATIONS: dict[str, Operation] = {
-    "GetCallerIdentity": reading(caller),
-    "GetSessionToken": reading(session_token, "DurationSeconds"),
-    "AssumeRole": reading(
+    "GetCallerIdentity": read_operation(caller),
+    "GetSessionToken": read_operation(session_token, "DurationSeconds"),
+    "AssumeRole": read_operation(
         assume_role, "RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"
     ),
 }

@@ -31,7 +31,7 @@ def routes_of(service: Service) -> list[Route]:
     ]
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the operator API application."""
     return App(
         service.env,

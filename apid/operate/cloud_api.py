@@ -25,8 +25,8 @@ class CloudApi:
 
     def routes(self) -> list[Route]:
         return [
-            Route("GET", "/v1/health", rules.LOOK, self.health),
-            Route("GET", "/v1/nodes", rules.LOOK, self.nodes),
+            Route("GET", "/v1/health", rules.READ, self.health),
+            Route("GET", "/v1/nodes", rules.READ, self.nodes),
             Route("GET", "/v1/why/object", rules.WHY, self.why_object),
             Route("GET", "/v1/why/server/{server}", rules.WHY, self.why_server),
             Route("GET", "/v1/requests", rules.REQUESTS, self.requests),
@@ -40,10 +40,10 @@ class CloudApi:
         return {
             "health": {
                 "well": all(finding.good for finding in snapshot.findings),
-                "looked_us": snapshot.looked_us,
+                "looked_us": snapshot.sampled_us,
                 "findings": [finding._asdict() for finding in snapshot.findings],
             },
-            "ring": await self._ring.seen(call),
+            "ring": await self._ring.report(call),
         }
 
     async def nodes(self, call: ApiRequest) -> dict[str, Any]:

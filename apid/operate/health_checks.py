@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from apid.operate.nodes import standings
+from apid.operate.nodes import node_statuses
 from apid.operate.shared_disks import shared_disk_warning
 from apid.operate.space import full_in_s
 from apid.operate.space_log import history
@@ -21,14 +21,14 @@ from core.env import Env
 from core.errors import RingstackError
 from core.installation import Config, Installation
 from core.rpc.link import Link
-from noded.primary import roster_of
+from noded.primary import membership_of
 from objectd import wire
 from ring.local import objectd_name
 from ring.store import local_devices
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 CERTIFICATE_DAYS_MIN = 14
-ROOM_DAYS_MIN = 30
+CAPACITY_DAYS_MIN = 30
 
 Agents = Callable[[], Awaitable[list[dict[str, Any]]]]
 
@@ -68,7 +68,7 @@ async def of_cloud(
         findings.append(Finding("redundancy", True, warning, note=True))
     if config.cluster_listen is not None:
         findings += await nodes(env, installation)
-    if serves(rows, "apid"):
+    if is_serving(rows, "apid"):
         findings += await networks(agents)
     try:
         findings += await devices(env, installation)
@@ -77,7 +77,7 @@ async def of_cloud(
     return findings
 
 
-def serves(rows: Sequence[dict[str, Any]], name: str) -> bool:
+def is_serving(rows: Sequence[dict[str, Any]], name: str) -> bool:
     """Return True if all processes with this name are ready and responding. Pure."""
     return all(row["ready"] and not row.get("silent") for row in rows if row["name"] == name)
 
@@ -135,7 +135,7 @@ def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
 
 def check_capacity(left_s: float | None) -> Iterator[Finding]:
     """Yield a warning if the disks will be full soon at last month's growth rate. Pure."""
-    if left_s is not None and left_s < ROOM_DAYS_MIN * 86_400:
+    if left_s is not None and left_s < CAPACITY_DAYS_MIN * 86_400:
         when = f"full in about {duration(left_s)} at last month's growth rate"
         yield Finding("space", True, f"{when}: add a disk (`ringstack ring add`)", note=True)
 
@@ -143,7 +143,7 @@ def check_capacity(left_s: float | None) -> Iterator[Finding]:
 async def nodes(env: Env, installation: Installation) -> list[Finding]:
     """Check that each node responds, and report its ring version."""
     try:
-        rows = await standings(env, installation, roster_of(installation))
+        rows = await node_statuses(env, installation, membership_of(installation))
     except RingstackError as error:
         return [Finding("nodes", False, error.message)]
     return [
@@ -193,7 +193,7 @@ def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
 async def devices(
     env: Env,
     installation: Installation,
-    answer_s: float = ANSWER_S,
+    answer_s: float = RESPONSE_TIMEOUT_S,
     *,
     only: Collection[str] | None = None,
 ) -> list[Finding]:

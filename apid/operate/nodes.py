@@ -13,14 +13,14 @@ from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
 from noded import wire
 from noded.gossip import call_node
-from noded.primary import roster_of
+from noded.primary import membership_of
 from ring.local import devices_of
 from ring.store import RingStore
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 
 
-async def standings(
+async def node_statuses(
     env: Env, installation: Installation, roster: Membership
 ) -> list[dict[str, Any]]:
     """Query each node for the versions of its newest ring and membership list."""
@@ -34,8 +34,8 @@ async def standings(
         link = Link(env, member.address, key, trust=trust)
         standing = None
         try:
-            if await link.wait_up(ANSWER_S):
-                standing = wire.decode(await call_node(link, wire.STANDING), wire.NodeStatus)
+            if await link.wait_up(RESPONSE_TIMEOUT_S):
+                standing = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
         except RingstackError:
             standing = None
         finally:
@@ -60,7 +60,7 @@ async def of_cloud(env: Env, installation: Installation) -> list[dict[str, Any]]
     """Return the status of all nodes, including for a single-node cloud."""
     config = installation.config()
     if config.cluster_listen is not None:
-        return await standings(env, installation, roster_of(installation))
+        return await node_statuses(env, installation, membership_of(installation))
     epoch = RingStore(installation.ring).current()
     return [
         {

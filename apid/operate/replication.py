@@ -30,7 +30,7 @@ from store.statuses import statuses_of
 TIMED_S = 2.0
 
 
-async def look(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
+async def sample_cluster(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
     """Query all responding devices and return the cluster state.
 
     If `hurried` is true, a device that does not report its status within two seconds counts as
@@ -45,16 +45,16 @@ async def look(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
 
 async def sample_twice(cluster: Cluster, between_s: float = TIMED_S) -> ClusterState:
     """Return the cluster state, sampling twice if needed to measure the repair rate."""
-    live = await look(cluster)
+    live = await sample_cluster(cluster)
     if not live.state.missing_bytes:
         return live
     await asyncio.sleep(between_s)
-    later = await look(cluster)
+    later = await sample_cluster(cluster)
     done = live.state.missing_bytes - later.state.missing_bytes
     return later._replace(repair_bytes_s=max(0.0, done / between_s))
 
 
-async def voices_of(cluster: Cluster) -> QuorumStatus:
+async def quorum_status(cluster: Cluster) -> QuorumStatus:
     """Return the quorum status of the devices in a running cloud."""
     doubts, statuses = await asyncio.gather(doubts_of(cluster.targets), statuses_of(cluster))
     silent = {target.device for target in cluster.targets} - doubts.keys()
@@ -69,12 +69,12 @@ class RebalanceMonitor:
         self._store = store
         self._cluster = cluster
         self._estimate = Estimate()
-        self._later = _Later(0, 0, 0)
+        self._future = _FutureMoves(0, 0, 0)
 
     @property
-    def later(self) -> Steps:
+    def future_moves(self) -> Steps:
         """The copies that future epochs will move."""
-        return self._later.copies
+        return self._future.copies
 
     async def progress(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
         """Return the progress of the ring change, or None if no change is in progress.
@@ -87,14 +87,14 @@ class RebalanceMonitor:
             self._cluster.install(newest)
         epoch = self._cluster.epoch
         if goal is None and not epoch.joint:
-            self._later = _Later(0, 0, 0)
+            self._future = _FutureMoves(0, 0, 0)
             return None
         if tables is None:
             tables = await fetch_all(self._cluster.targets)
         left = movement(epoch, tables)
-        if goal is not None and self._later.after != epoch.number:
-            self._later = await asyncio.to_thread(_later, goal, epoch, tables)
-        left_bytes = left.size_bytes + self._later.size_bytes
+        if goal is not None and self._future.after != epoch.number:
+            self._future = await asyncio.to_thread(_future_moves, goal, epoch, tables)
+        left_bytes = left.size_bytes + self._future.size_bytes
         self._estimate.saw(
             asyncio.get_running_loop().time(),
             epoch=epoch.number,
@@ -109,14 +109,14 @@ class RebalanceMonitor:
             epoch.number,
             epoch.joint,
             left_bytes,
-            left.parts + self._later.parts,
+            left.parts + self._future.parts,
             self._estimate.rate_bytes_s,
-            self._estimate.left_s(self._later.parts),
+            self._estimate.left_s(self._future.parts),
             tuple(device for device in epoch.devices if device.id in target_ids - tables.keys()),
         )
 
 
-class _Later(NamedTuple):
+class _FutureMoves(NamedTuple):
     """The bytes and replicas that will move after a given epoch."""
 
     after: int
@@ -125,7 +125,7 @@ class _Later(NamedTuple):
     copies: Steps = frozenset()
 
 
-def _later(goal: Goal, epoch: Epoch, tables: Mapping[int, Table]) -> _Later:
+def _future_moves(goal: Goal, epoch: Epoch, tables: Mapping[int, Table]) -> _FutureMoves:
     """Compute the data movement of the epochs after `epoch`."""
     from ring.build import build_all
 
@@ -133,4 +133,4 @@ def _later(goal: Goal, epoch: Epoch, tables: Mapping[int, Table]) -> _Later:
     size = bytes_of_moves(epoch, tables)
     moves = [move for change in build_all(goal.draft, stable) for move in change.moves]
     copies = frozenset((move.partition, move.source, move.target) for move in moves)
-    return _Later(epoch.number, sum(map(size, moves)), len(moves), copies)
+    return _FutureMoves(epoch.number, sum(map(size, moves)), len(moves), copies)

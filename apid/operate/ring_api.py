@@ -9,8 +9,8 @@ from typing import Any
 
 from apid.operate import ring_change, rules
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
-from apid.operate.replication import voices_of
-from apid.operate.ring_change import NewDevice, Planned
+from apid.operate.replication import quorum_status
+from apid.operate.ring_change import NewDevice, RingPlan
 from apid.operate.ring_report import SLICES_MAX, places, report
 from apid.operate.service import RingSnapshot, Service
 from core.api.call import ApiRequest
@@ -34,7 +34,7 @@ def _inner(name: str, check: Check) -> Check:
     return ObjectSchema({name: check}, required=(name,), more=False)
 
 
-ADDED = _inner(
+ADD_SCHEMA = _inner(
     "device",
     ObjectSchema(
         {
@@ -49,10 +49,10 @@ ADDED = _inner(
         more=False,
     ),
 )
-WEIGHED = _inner("device", ObjectSchema({"weight": weight}, required=("weight",), more=False))
-REPLACED = ObjectSchema({"accept_loss": boolean}, more=False)
-APPLIED = ObjectSchema({"staged": array(text())}, more=False)
-THROTTLED = _inner(
+WEIGHT_SCHEMA = _inner("device", ObjectSchema({"weight": weight}, required=("weight",), more=False))
+REPLACE_SCHEMA = ObjectSchema({"accept_loss": boolean}, more=False)
+APPLY_SCHEMA = ObjectSchema({"staged": array(text())}, more=False)
+THROTTLE_SCHEMA = _inner(
     "throttle",
     ObjectSchema({"paused": boolean, "rate_bytes_s": integer(0, RATE_BYTES_S_MAX)}, more=False),
 )
@@ -68,16 +68,16 @@ class RingApi:
         top, device = "/v1/ring", "/v1/ring/devices/{device}"
         stage, apply = rules.STAGE, rules.APPLY
         return [
-            Route("GET", top, rules.LOOK, self.show),
-            Route("POST", f"{top}/devices", stage, self.add, 201, ADDED),
-            Route("PATCH", device, stage, self.weigh, 204, WEIGHED),
+            Route("GET", top, rules.READ, self.show),
+            Route("POST", f"{top}/devices", stage, self.add, 201, ADD_SCHEMA),
+            Route("PATCH", device, stage, self.set_weight, 204, WEIGHT_SCHEMA),
             Route("DELETE", device, stage, self.remove, 204),
-            Route("POST", f"{device}/replace", stage, self.replace, 201, REPLACED),
-            Route("GET", f"{top}/plan", rules.LOOK, self.plan),
-            Route("DELETE", f"{top}/plan", stage, self.forget, 204),
-            Route("POST", f"{top}/apply", apply, self.apply, 202, APPLIED),
+            Route("POST", f"{device}/replace", stage, self.replace, 201, REPLACE_SCHEMA),
+            Route("GET", f"{top}/plan", rules.READ, self.plan),
+            Route("DELETE", f"{top}/plan", stage, self.discard_staged, 204),
+            Route("POST", f"{top}/apply", apply, self.apply, 202, APPLY_SCHEMA),
             Route("POST", f"{top}/turn-back", apply, self.abort, 202),
-            Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLED),
+            Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLE_SCHEMA),
         ]
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -86,14 +86,14 @@ class RingApi:
         With `slices=N`, also return the placement of copies.
         """
         call.allow()
-        return {"ring": await self.seen(call)}
+        return {"ring": await self.report(call)}
 
-    async def seen(self, call: ApiRequest) -> dict[str, Any]:
+    async def report(self, call: ApiRequest) -> dict[str, Any]:
         """Build the ring report that `show` returns."""
         sight: RingSnapshot = await self._service.ring.get()
         throttle = self._service.store.throttle()
         body = report(sight.live, sight.moving) | {
-            "looked_us": sight.looked_us,
+            "looked_us": sight.sampled_us,
             "change": change_of(sight.goal, sight.stand, throttle),
             "staged": sight.staged,
         }
@@ -118,7 +118,7 @@ class RingApi:
         )
         return {"device": {"id": device.id, "name": device.name, "node": device.node}}
 
-    async def weigh(self, call: ApiRequest) -> None:
+    async def set_weight(self, call: ApiRequest) -> None:
         """Stage a new weight for a device."""
         call.allow()
         device, new = call.variables["device"], float(call.part("device")["weight"])
@@ -137,7 +137,7 @@ class RingApi:
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Stage an empty device as the replacement for a lost one."""
         call.allow()
-        voices = await voices_of(self._service.cluster)
+        voices = await quorum_status(self._service.cluster)
         device, accept_loss = call.variables["device"], bool(call.body.get("accept_loss"))
         number = await self._service.change_ring(
             lambda: ring_change.replace_device(
@@ -165,7 +165,7 @@ class RingApi:
         ]
         return {"plan": planned.to_json(), "wanted": desired_devices}
 
-    async def forget(self, call: ApiRequest) -> None:
+    async def discard_staged(self, call: ApiRequest) -> None:
         """Discard all staged changes."""
         call.allow()
         await self._service.change_ring(
@@ -181,7 +181,7 @@ class RingApi:
         call.allow()
         live: ClusterState = (await self._service.ring.get()).live
         installation, now_us = self._service.installation, self._service.env.wall_us()
-        planned: Planned = await self._service.change_ring(
+        planned: RingPlan = await self._service.change_ring(
             lambda: ring_change.apply(installation, live, now_us, call.body.get("staged"))
         )
         return {"plan": planned.to_json() | {"moving": planned.moving}}
@@ -191,7 +191,7 @@ class RingApi:
         call.allow()
         now_us = self._service.env.wall_us()
         await self._service.change_ring(
-            lambda: ring_change.turn_back(self._service.installation, now_us)
+            lambda: ring_change.abort_change(self._service.installation, now_us)
         )
 
     async def throttle(self, call: ApiRequest) -> dict[str, Any]:

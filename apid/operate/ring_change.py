@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from apid.operate.cluster_state import ClusterState, QuorumStatus, bytes_of_moves
-from apid.operate.ring_facts import cannot_lose, staged_changes
+from apid.operate.ring_facts import critical_nodes, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
 from core.real import check_writable, leave_to_owner, make_directory
@@ -46,7 +46,7 @@ class NewDevice(NamedTuple):
     address: str = ""
 
 
-class Planned(NamedTuple):
+class RingPlan(NamedTuple):
     """The desired ring and the changes that lead to it from the current epoch.
 
     `moving` is true if data is already moving.
@@ -66,7 +66,7 @@ class Planned(NamedTuple):
     @property
     def critical(self) -> list[str]:
         """The nodes that the cloud cannot run without."""
-        return cannot_lose(self.changes[-1].epoch if self.changes else self.current)
+        return critical_nodes(self.changes[-1].epoch if self.changes else self.current)
 
     def to_json(self) -> dict[str, Any]:
         """Return the plan as a plain dictionary."""
@@ -286,7 +286,7 @@ def discard_staged(installation: Installation) -> None:
             store.write_draft(Draft(current.settings, current.policies, *devices))
 
 
-def plan(installation: Installation, live: ClusterState | None) -> Planned:
+def plan(installation: Installation, live: ClusterState | None) -> RingPlan:
     """Return the data movement that `apply` would cause.
 
     `live` holds the device contents, or is None if the cloud is not running.
@@ -294,7 +294,7 @@ def plan(installation: Installation, live: ClusterState | None) -> Planned:
     store = RingStore(installation.ring)
     draft, current = staged_ring(store), store.current()
     changes = build_changes(draft, _stable(current))
-    return Planned(draft, current, changes, _sum(installation, live, current, changes))
+    return RingPlan(draft, current, changes, _sum(installation, live, current, changes))
 
 
 def apply(
@@ -302,7 +302,7 @@ def apply(
     live: ClusterState | None,
     now_us: int,
     reviewed: Sequence[str] | None = None,
-) -> Planned:
+) -> RingPlan:
     """Apply the staged changes.
 
     The call may be repeated while data is moving.
@@ -422,7 +422,7 @@ def set_throttle(
     return new
 
 
-def turn_back(installation: Installation, now_us: int) -> None:
+def abort_change(installation: Installation, now_us: int) -> None:
     """Roll back the ring change in progress and move the data back.
 
     The call may be repeated.

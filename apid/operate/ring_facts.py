@@ -44,7 +44,7 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
     return lines
 
 
-def cannot_lose(epoch: Epoch | None) -> list[str]:
+def critical_nodes(epoch: Epoch | None) -> list[str]:
     """Return the nodes of a two-node ring that the registers need for a majority.
 
     With more than two nodes, any single node may fail.

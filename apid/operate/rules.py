@@ -8,7 +8,7 @@ from __future__ import annotations
 from core.auth.policy import Rule
 
 ADMIN = "rule:context_is_admin"
-LOOK = "operate:look"
+READ = "operate:look"
 STAGE = "operate:stage_ring"
 APPLY = "operate:apply_ring"
 WHY = "operate:why"
@@ -16,5 +16,5 @@ REQUESTS = "operate:requests"
 
 RULES = (
     Rule("context_is_admin", "role:admin"),
-    *(Rule(name, ADMIN) for name in (LOOK, STAGE, APPLY, WHY, REQUESTS)),
+    *(Rule(name, ADMIN) for name in (READ, STAGE, APPLY, WHY, REQUESTS)),
 )

@@ -13,13 +13,13 @@ from apid.operate import health_checks
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.nodes import of_cloud
 from apid.operate.processes import processes
-from apid.operate.replication import RebalanceMonitor, look
+from apid.operate.replication import RebalanceMonitor, sample_cluster
 from apid.operate.ring_change import staged_ring
 from apid.operate.ring_facts import staged_changes
 from apid.operate.ring_report import Moving, space_of
 from apid.operate.slow_requests import slowest
-from apid.operate.space import Point, described
-from apid.operate.space_log import history, note
+from apid.operate.space import Point, render_usage
+from apid.operate.space_log import append_sample, history
 from apid.operate.ttl_cache import TtlCache
 from core.api.context import RequestContext
 from core.api.fault import Fault
@@ -38,7 +38,7 @@ log = logging.getLogger("ringstack.operate")
 
 RING_FRESH_S = 1.5
 SPACE_FRESH_S = 60.0
-NOTED_EVERY_S = 3600.0
+CAPACITY_INTERVAL_S = 3600.0
 LOOK_EVERY_S = 60.0  # Interval between checks for whether a usage sample is due.
 FINDINGS_FRESH_S = 10.0
 SETTLE_S = 0.3  # Time for in-flight writes to reach all replicas.
@@ -57,7 +57,7 @@ class RingSnapshot(NamedTuple):
     stand: RebalanceProgress | None
     goal: Goal | None
     staged: list[str]
-    looked_us: int
+    sampled_us: int
 
 
 class Health(NamedTuple):
@@ -65,7 +65,7 @@ class Health(NamedTuple):
 
     findings: list[health_checks.Finding]
     processes: list[dict[str, Any]]
-    looked_us: int
+    sampled_us: int
 
 
 class Service:
@@ -89,8 +89,8 @@ class Service:
         self.apps = apps
         self.store = RingStore(installation.ring)
         self._watch = RebalanceMonitor(self.store, cluster)
-        self.ring = TtlCache(self._look, RING_FRESH_S)
-        self.health = TtlCache(self._find, FINDINGS_FRESH_S)
+        self.ring = TtlCache(self._sample_ring, RING_FRESH_S)
+        self.health = TtlCache(self._run_health_checks, FINDINGS_FRESH_S)
         self.space = TtlCache(self._read_space, SPACE_FRESH_S)
         self.nodes = TtlCache(lambda: of_cloud(env, installation), FINDINGS_FRESH_S)
         self.slow = TtlCache(self._read_logs, FINDINGS_FRESH_S)
@@ -105,7 +105,7 @@ class Service:
         try:
             return await self.run(work)
         finally:
-            self.ring.forget()
+            self.ring.invalidate()
 
     async def record_capacity(self) -> None:
         """Record disk usage once an hour, until cancelled.
@@ -116,36 +116,36 @@ class Service:
         noted_us = points[-1].wall_us if points else 0
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
-            if 0 <= self.env.wall_us() - noted_us < NOTED_EVERY_S * 1e6:
+            if 0 <= self.env.wall_us() - noted_us < CAPACITY_INTERVAL_S * 1e6:
                 continue
             try:
                 live = (await self.ring.get()).live
                 if not live.state.silent:
                     point = Point(self.env.wall_us(), *space_of(live))
-                    await self.env.offload(partial(note, self.installation, point))
+                    await self.env.offload(partial(append_sample, self.installation, point))
                     noted_us = point.wall_us
             except (RingstackError, OSError) as error:
                 log.warning("could not record disk usage: %s", error)
 
     async def _read_space(self) -> dict[str, Any]:
-        return described(await self.env.offload(lambda: history(self.installation)))
+        return render_usage(await self.env.offload(lambda: history(self.installation)))
 
     async def _read_logs(self) -> list[dict[str, Any]]:
         return await self.env.offload(lambda: slowest(self.installation.logs))
 
-    async def _look(self) -> RingSnapshot:
-        live = await look(self.cluster, hurried=True)
+    async def _sample_ring(self) -> RingSnapshot:
+        live = await sample_cluster(self.cluster, hurried=True)
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
-            live = lasting(live, await look(self.cluster, hurried=True))
+            live = with_persistent_lag(live, await sample_cluster(self.cluster, hurried=True))
         stand = await self._watch.progress(live.tables)
         now = arriving(live.epoch, live.tables) if stand is not None else frozenset()
         goal = self.store.goal()
         staged = staged_changes(staged_ring(self.store), goal.draft if goal else live.epoch)
-        moving = Moving(now, self._watch.later)
+        moving = Moving(now, self._watch.future_moves)
         return RingSnapshot(live, moving, stand, goal, staged, self.env.wall_us())
 
-    async def _find(self) -> Health:
+    async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
         findings = await health_checks.of_cloud(self.env, self.installation, rows, self._agents)
         return Health(findings, rows, self.env.wall_us())
@@ -160,7 +160,7 @@ class Service:
         return agents
 
 
-def lasting(before: ClusterState, after: ClusterState) -> ClusterState:
+def with_persistent_lag(before: ClusterState, after: ClusterState) -> ClusterState:
     """Return `after` with only the lagging copies that also lagged in `before`.
 
     This excludes writes that were merely in flight. Pure.

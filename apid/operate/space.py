@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-PACE_S = 30 * 86_400.0  # The window over which the growth rate is computed.
-KNOWN_S = 86_400.0  # The minimum history needed to compute a rate.
+GROWTH_WINDOW_S = 30 * 86_400.0  # The window over which the growth rate is computed.
+HISTORY_MIN_S = 86_400.0  # The minimum history needed to compute a rate.
 
 
 class Point(NamedTuple):
@@ -17,7 +17,7 @@ class Point(NamedTuple):
     free_bytes: int
 
 
-def pace(points: Sequence[Point]) -> float | None:
+def growth_rate(points: Sequence[Point]) -> float | None:
     """Return the recent growth in bytes per second, by least squares.
 
     Return None if the history is too short. Pure.
@@ -25,8 +25,8 @@ def pace(points: Sequence[Point]) -> float | None:
     if not points:
         return None
     last_us = points[-1].wall_us
-    near = [point for point in points if last_us - point.wall_us <= PACE_S * 1e6]
-    if last_us - near[0].wall_us < KNOWN_S * 1e6:
+    near = [point for point in points if last_us - point.wall_us <= GROWTH_WINDOW_S * 1e6]
+    if last_us - near[0].wall_us < HISTORY_MIN_S * 1e6:
         return None
     times = [(point.wall_us - last_us) / 1e6 for point in near]
     middle_s, mean = sum(times) / len(near), sum(point.used_bytes for point in near) / len(near)
@@ -40,11 +40,11 @@ def full_in_s(points: Sequence[Point]) -> float | None:
 
     Return None if usage is not growing or the rate is unknown. Pure.
     """
-    rate = pace(points)
+    rate = growth_rate(points)
     return points[-1].free_bytes / rate if rate is not None and rate > 0 else None
 
 
-def described(points: Sequence[Point], most: int = 60) -> dict[str, Any]:
+def render_usage(points: Sequence[Point], most: int = 60) -> dict[str, Any]:
     """Render the usage history and forecast for the API.
 
     The history has at most `most` evenly spaced points, including the newest. Pure.

@@ -27,7 +27,7 @@ def history(installation: Installation) -> list[Point]:
     return points
 
 
-def note(installation: Installation, point: Point) -> None:
+def append_sample(installation: Installation, point: Point) -> None:
     """Append a sample, and trim the log to `SAMPLES_MAX` lines once it exceeds twice that."""
     path = installation.data / FILE
     with path.open("ab") as file:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
-PATIENCE_S = 0.5
+WAIT_S = 0.5
 STALE_S = 60.0
 
 T = TypeVar("T")
@@ -20,38 +20,38 @@ class TtlCache(Generic[T]):
     """
 
     def __init__(self, fetch: Callable[[], Awaitable[T]], fresh_s: float) -> None:
-        self._look = fetch
+        self._fetch = fetch
         self._fresh_s = fresh_s
         # The start time of the fetch, and its result.
-        self._found: tuple[float, T] | None = None
-        self._looking: asyncio.Task[T] | None = None
+        self._cached: tuple[float, T] | None = None
+        self._fetching: asyncio.Task[T] | None = None
         self._tasks: set[asyncio.Task[T]] = set()
 
     async def get(self) -> T:
         """Return a fresh value, or one that is at most `STALE_S` seconds old."""
-        cached, now_s = self._found, asyncio.get_running_loop().time()
+        cached, now_s = self._cached, asyncio.get_running_loop().time()
         if cached is not None and cached[0] >= now_s - self._fresh_s:
             return cached[1]
-        if self._looking is None or self._looking.done():
-            self._looking = asyncio.create_task(self._refresh())
-            self._tasks.add(self._looking)
-            self._looking.add_done_callback(self._ended)
-        looking = self._looking
+        if self._fetching is None or self._fetching.done():
+            self._fetching = asyncio.create_task(self._refresh())
+            self._tasks.add(self._fetching)
+            self._fetching.add_done_callback(self._ended)
+        looking = self._fetching
         if cached is not None and cached[0] >= now_s - STALE_S:
-            await asyncio.wait({looking}, timeout=PATIENCE_S)
+            await asyncio.wait({looking}, timeout=WAIT_S)
             if not looking.done():
                 return cached[1]
         return await asyncio.shield(looking)
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate the cache, so that later callers get a fetch started after this call."""
-        self._found = self._looking = None
+        self._cached = self._fetching = None
 
     async def _refresh(self) -> T:
         began_s = asyncio.get_running_loop().time()
-        value = await self._look()
-        if self._looking is asyncio.current_task():
-            self._found = began_s, value
+        value = await self._fetch()
+        if self._fetching is asyncio.current_task():
+            self._cached = began_s, value
         return value
 
     def _ended(self, task: asyncio.Task[T]) -> None:

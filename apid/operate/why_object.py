@@ -19,7 +19,7 @@ from store.layout import layout_of
 from store.record import Extent, ObjectName
 from store.repair.peers import call_for_body
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 BLOBS_SHOWN_MAX = 20
 
 
@@ -98,7 +98,7 @@ async def _register_copies(
     for position, target in enumerate(targets):
         try:
             reply = await asyncio.wait_for(
-                target.link.ask(wire.READ, target.device, wire.encode(read)), ANSWER_S
+                target.link.ask(wire.READ, target.device, wire.encode(read)), RESPONSE_TIMEOUT_S
             )
         except TimeoutError:
             state = "silent"

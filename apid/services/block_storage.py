@@ -23,7 +23,7 @@ TYPE = "block-storage"
 
 
 @dataclass(frozen=True)
-class Blocks:
+class BlockStorageParts:
     """The block storage APIs, service and worker."""
 
     app: App
@@ -32,14 +32,14 @@ class Blocks:
     worker: Worker[Service]
 
 
-async def open_blocks(
+async def open_block_storage(
     authority: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
     images: ImageAPI,
     callbacks: Callbacks,
-) -> Blocks:
+) -> BlockStorageParts:
     """Migrate the tables and build the block storage service.
 
     The caller must run `worker.run_for_ever`.
@@ -58,4 +58,4 @@ async def open_blocks(
     )
     await prepare(service)
     app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
-    return Blocks(app, VolumeAPI(service), service, worker_of(service))
+    return BlockStorageParts(app, VolumeAPI(service), service, worker_of(service))

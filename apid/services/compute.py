@@ -38,7 +38,7 @@ class ComputeDependencies(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Servers:
+class ComputeParts:
     """The compute and placement APIs, the service and its worker."""
 
     app: App
@@ -47,13 +47,13 @@ class Servers:
     worker: Worker[Service]
 
 
-async def open_servers(
+async def open_compute(
     authority: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
     below: ComputeDependencies,
-) -> Servers:
+) -> ComputeParts:
     """Migrate the tables and build the compute service.
 
     The caller must run `worker.run_for_ever`.
@@ -75,4 +75,6 @@ async def open_servers(
     subscribe(service, below.callbacks)
     app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
     door_too = authenticator(authority, PLACEMENT_TYPE, placement.PREFIX)
-    return Servers(app, placement.create_app(service, door_too, api), service, worker_of(service))
+    return ComputeParts(
+        app, placement.create_app(service, door_too, api), service, worker_of(service)
+    )

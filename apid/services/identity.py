@@ -53,7 +53,7 @@ def plan_of(config: Config, secrets: Secrets) -> Plan:
     )
 
 
-def is_alone(installation: Installation, config: Config) -> bool:
+def is_single_node(installation: Installation, config: Config) -> bool:
     """Return True if this is the cloud's only node."""
     if config.cluster_listen is None:
         return True
@@ -77,7 +77,7 @@ async def open_identity(
     plan = plan_of(config, secrets)
     await bootstrap(authority, plan)
     await add_new_services(authority, plan)
-    if is_alone(
+    if is_single_node(
         installation, config
     ):  # Several nodes may serve one catalog, each at a different address.
         await follow_address(authority, plan, config.former)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from apid.operate.app import PREFIX, TYPE, make_app
+from apid.operate.app import PREFIX, TYPE, create_app
 from apid.operate.rules import RULES
 from apid.operate.service import Service
 from authd.authentication import authenticator
@@ -39,5 +39,5 @@ def open_operators(
     apps.add(*others)
     policy = Policy(RULES, installation.policy / "operate.yaml")
     service = Service(authority.env, installation, cluster, policy, apps)
-    app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
+    app = create_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
     return Operators(app, service.record_capacity)

@@ -74,7 +74,7 @@ def has_novnc() -> bool:
     return any((path / "core" / "rfb.js").exists() for path in (NOVNC, Path("/usr/share/novnc")))
 
 
-def complete() -> bool:
+def is_complete() -> bool:
     """Return True if all required packages, the account and noVNC are present."""
     return not packages() and has_account() and has_novnc()
 
@@ -89,7 +89,7 @@ def as_root() -> str:
     return f"sudo {'ringstack' if installed else shlex.quote(str(program))}"
 
 
-def missing(data: Path | None = None) -> str:
+def missing_reason(data: Path | None = None) -> str:
     """Return the reason that guests cannot run, with a remedy, or "" if they can.
 
     If `data` is given, the length of that data directory's path is also checked.
@@ -101,7 +101,7 @@ def missing(data: Path | None = None) -> str:
             f"the --data path is longer than {DATA_BYTES_MAX} bytes, which is too long for "
             "guest sockets"
         )
-    if not complete():
+    if not is_complete():
         return "run `make setup` to install the required packages"
     return ""
 
@@ -154,7 +154,7 @@ def main() -> None:
     """Install the prerequisites or print why not. The rest of the cloud works without them."""
     find_system_tools()
     if os.geteuid() != 0:
-        install_them = "" if complete() and not tool_packages() else "`sudo make setup`, and "
+        install_them = "" if is_complete() and not tool_packages() else "`sudo make setup`, and "
         sys.stdout.write(
             f"servers and networks need {install_them}`sudo make up` or `{as_root()} up`\n"
         )
@@ -164,7 +164,7 @@ def main() -> None:
             "servers are unavailable on this machine: package installation supports only Debian\n"
         )
         return
-    if not complete() or tool_packages():
+    if not is_complete() or tool_packages():
         sys.stdout.write(
             "installing packages for servers and volumes (QEMU, libvirt, dnsmasq, NBD)\n"
         )

@@ -21,7 +21,7 @@ from apid.operate.processes import processes
 from cli.api_client import Body, OpenStack, until
 from cli.cloud.compute_prerequisites import COMPUTE
 from cli.guest import image as guest_image
-from cli.services.image import Cloud as Images
+from cli.services.image import ImageClient as Images
 from core.errors import RingstackError, Unavailable
 from core.installation import Installation
 
@@ -85,7 +85,7 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
     The public network is reachable from this machine.
     """
     base = "/network/v2.0"
-    if await cloud.named(f"{base}/networks", "networks", PUBLIC) is not None:
+    if await cloud.find_by_name(f"{base}/networks", "networks", PUBLIC) is not None:
         return []
     outside = {
         "name": PUBLIC,
@@ -136,7 +136,7 @@ async def security(cloud: OpenStack) -> list[str]:
     """Allow ping and SSH in the project's default security group."""
     base = "/network/v2.0"
     path = f"{base}/security-groups?project_id={cloud.project_id}"
-    group = await cloud.named(path, "security_groups", "default")
+    group = await cloud.find_by_name(path, "security_groups", "default")
     if group is None:
         raise Unavailable("NoGroup", "the project has no default security group")
     open_now = {
@@ -163,7 +163,7 @@ async def security(cloud: OpenStack) -> list[str]:
 
 async def image(installation: Installation, cloud: OpenStack) -> list[str]:
     """Build a small guest image on this machine and upload it, unless it exists."""
-    if await cloud.named("/image/v2/images", "images", IMAGE) is not None:
+    if await cloud.find_by_name("/image/v2/images", "images", IMAGE) is not None:
         return []
     guest_image.install_tools()
     path = await asyncio.to_thread(guest_image.image)
@@ -173,7 +173,7 @@ async def image(installation: Installation, cloud: OpenStack) -> list[str]:
         "container_format": "bare",
         "visibility": "public",
     }
-    await Images(installation).make(attributes, Path(path), Console(file=io.StringIO()))
+    await Images(installation).create_image(attributes, Path(path), Console(file=io.StringIO()))
     return [f"image {IMAGE}"]
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from apid.operate.health_checks import ANSWER_S, Finding, of_cloud, serves
+from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, is_serving, of_cloud
 from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
 from cli.options import data_option
@@ -74,7 +74,7 @@ def cloud(installation: Installation) -> Iterator[Finding]:
         compute_prerequisites.COMPUTE not in installation.config().without
         and not prerequisites.missing()
     )
-    if has_guests and serves(rows, "apid"):
+    if has_guests and is_serving(rows, "apid"):
         yield from check_egress(installation)
 
 
@@ -85,7 +85,9 @@ async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]
     headers = {"X-Auth-Token": ServiceIdentity(env, keyring).token()}
     api = ServiceLink.to_api(env, installation)
     try:
-        reply = await api.call("GET", "/network/v2.0/agents", headers=headers, timeout_s=ANSWER_S)
+        reply = await api.call(
+            "GET", "/network/v2.0/agents", headers=headers, timeout_s=RESPONSE_TIMEOUT_S
+        )
     finally:
         api.close()
     agents: list[dict[str, Any]] = reply.json()["agents"] if reply.status == 200 else []

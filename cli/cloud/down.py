@@ -19,7 +19,7 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 
 STOP_TIMEOUT_S = 150.0
-TELL_S = 3.0
+PROGRESS_S = 3.0
 
 
 @click.command()
@@ -30,13 +30,13 @@ def down(data: Path) -> None:
     pid = installation.supervisor_pid()
     if pid is not None:
         stop(installation, pid)
-    left = is_left(installation)
+    left = has_leftovers(installation)
     if left:
         clean_up_leftovers(installation)
     click.echo("not running" if pid is None and not left else "stopped")
 
 
-def is_left(installation: Installation) -> bool:
+def has_leftovers(installation: Installation) -> bool:
     """Return True if guests or networks remain although no supervisor is running.
 
     This happens when the supervisor is killed.
@@ -59,7 +59,7 @@ def clean_up_leftovers(installation: Installation) -> None:
     click.echo("stopping the remaining servers and networks; servers have one minute to shut down")
     wait_for_leftovers(installation)
     asyncio.run(clean_up_after(installation))
-    if is_left(installation):
+    if has_leftovers(installation):
         text = (
             "some servers or networks could not be stopped; see `ringstack logs compute` and "
             "`ringstack logs network`"
@@ -79,7 +79,7 @@ def stop(installation: Installation, pid: int) -> None:
     # Wait for the process to exit, so that the disk can be unmounted.
     while installation.process_runs(pid, "cli.supervisor"):
         passed_s = time.monotonic() - begun
-        if passed_s > TELL_S and not notice_done:
+        if passed_s > PROGRESS_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")
             notice_done = True
         if passed_s > STOP_TIMEOUT_S:

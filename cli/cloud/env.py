@@ -27,7 +27,7 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
     return values
 
 
-def near_variables(installation: Installation) -> dict[str, str]:
+def local_variables(installation: Installation) -> dict[str, str]:
     """Return client environment variables for Ringstack's own tools on this machine.
 
     The URLs bypass HTTPS and any front-end proxy. If the stored password is no longer valid,

@@ -91,9 +91,9 @@ def settings_of(
     if files is not None:
         settings = {"certificate": str(files[0]), "certificate_key": str(files[1])}
     if public_url is not None:
-        settings["public_url"] = checked(public_url)
+        settings["public_url"] = normalize_url(public_url)
     if public_object_url is not None:
-        settings["public_object_url"] = checked(public_object_url)
+        settings["public_object_url"] = normalize_url(public_object_url)
     if trusted_proxy:
         networks = tuple(filter(None, trusted_proxy))
         TrustedProxies(networks)
@@ -101,7 +101,7 @@ def settings_of(
     return settings
 
 
-def checked(url: str) -> str:
+def normalize_url(url: str) -> str:
     """Normalize a public URL to SCHEME://HOST[:PORT], omitting the default port.
 
     An empty string is returned unchanged.

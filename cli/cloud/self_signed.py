@@ -20,9 +20,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from core.real import make_directory, write_durably
 
 # macOS rejects certificates that are valid for more than 825 days.
-LASTS = dt.timedelta(days=800)
-RENEWED = dt.timedelta(days=400)  # Renew this long before expiry.
-CLOCKS_DIFFER = dt.timedelta(days=1)
+LIFETIME = dt.timedelta(days=800)
+RENEW_BEFORE = dt.timedelta(days=400)  # Renew this long before expiry.
+CLOCK_SKEW = dt.timedelta(days=1)
 
 
 def ensure_certificate(
@@ -33,7 +33,7 @@ def ensure_certificate(
     `names` lists host names and addresses, with the most common one first.
     """
     alt_names = [_general_name(name) for name in dict.fromkeys(names)]
-    if key.exists() and _will_do(certificate, alt_names, now):
+    if key.exists() and _is_usable(certificate, alt_names, now):
         return
     make_directory(certificate.parent)
     private = ec.generate_private_key(ec.SECP256R1())
@@ -46,8 +46,8 @@ def ensure_certificate(
         .issuer_name(subject)
         .public_key(public)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - CLOCKS_DIFFER)
-        .not_valid_after(now + LASTS)
+        .not_valid_before(now - CLOCK_SKEW)
+        .not_valid_after(now + LIFETIME)
         .add_extension(x509.SubjectAlternativeName(alt_names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.KeyUsage(**usage), critical=True)
@@ -74,13 +74,13 @@ _USES = (
 )
 
 
-def _will_do(certificate: Path, alt_names: Sequence[x509.GeneralName], now: dt.datetime) -> bool:
+def _is_usable(certificate: Path, alt_names: Sequence[x509.GeneralName], now: dt.datetime) -> bool:
     try:
         existing = x509.load_pem_x509_certificate(certificate.read_bytes())
         names = existing.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (OSError, ValueError, x509.ExtensionNotFound):
         return False
-    return list(names) == list(alt_names) and existing.not_valid_after_utc - now > RENEWED
+    return list(names) == list(alt_names) and existing.not_valid_after_utc - now > RENEW_BEFORE
 
 
 def _general_name(name: str) -> x509.GeneralName:

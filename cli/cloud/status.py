@@ -18,16 +18,18 @@ if TYPE_CHECKING:
     from apid.operate.health_checks import Finding
 
 MIB = 1024 * 1024
-ANSWER_S = 1.0
+RESPONSE_TIMEOUT_S = 1.0
 
 
-def troubles(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
+def problems(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
     """Return findings for unresponsive daemons and failed devices."""
     from apid.operate import health_checks  # Imported here because it is slow to load.
 
     silent = [row for row in rows if row.get("silent")]
     serving = {row["name"] for row in rows if row["ready"] and row not in silent}
-    devices = asyncio.run(health_checks.devices(RealEnv(), installation, ANSWER_S, only=serving))
+    devices = asyncio.run(
+        health_checks.devices(RealEnv(), installation, RESPONSE_TIMEOUT_S, only=serving)
+    )
     return [
         finding
         for finding in (*map(health_checks.process_finding, silent), *devices)
@@ -62,5 +64,5 @@ def status(data: Path, *, as_json: bool) -> None:
         )
     total = sum(row["pss_bytes"] for row in rows)
     click.echo(f"{len(rows)} processes, {total / MIB:.0f} MiB")
-    for finding in troubles(installation, rows):
+    for finding in problems(installation, rows):
         click.echo(f"{finding.name} {finding.text}")

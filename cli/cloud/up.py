@@ -28,7 +28,7 @@ from cli.cluster.readdress import (
     apply_new_address,
     check_addresses,
     check_cluster_listen,
-    open_to_others,
+    set_cluster_address,
 )
 from cli.listener import listener_at
 from cli.locate_data_dir import default_data
@@ -53,7 +53,7 @@ SETTLED = {  # Options that are fixed at creation, mapped to their settings.
     "without": "without",
 }
 # Settings for the address at which clients reach the cloud.
-PLACE = ("listen", "object_port", "api_port")
+ADDRESS_SETTINGS = ("listen", "object_port", "api_port")
 DATABASE = "postgresql+asyncpg://"
 
 
@@ -142,23 +142,25 @@ def up(
         cli_options = explicit_options()
         check_same_settings(installation.config(), cli_options)
         overrides = {
-            name: cli_options[name] for name in (*PLACE, "database") if cli_options.get(name)
+            name: cli_options[name]
+            for name in (*ADDRESS_SETTINGS, "database")
+            if cli_options.get(name)
         }
         overrides |= {"proxy_count": proxies} if proxies else {}
         overrides |= ({"node": name} if name else {}) | (
             {"zone": zone} if "zone" in cli_options else {}
         )
         change(installation, {**overrides, **public}, cluster_listen, plain_links=plain_links)
-    move(installation, public)
+    save_address_settings(installation, public)
     refresh_self_signed_certificate(installation)
     config = installation.config()
     check_addresses(config)
     check_storage_classes(installation)
     check_ports_free(config.listen, config.object_port, config.api_port)
     supervisor = start(installation, detach=detach)
-    welcome(installation, began)
+    print_ready(installation, began)
     if not detach:
-        sys.exit(stay(supervisor))
+        sys.exit(wait_in_foreground(supervisor))
 
 
 def check_storage_classes(installation: Installation) -> None:
@@ -222,7 +224,7 @@ def change(
         from cli.cluster.rename import apply_rename
 
         apply_rename(installation, overrides.get("database", ""))
-    config, new_config = installation.config(), moved(installation, overrides)
+    config, new_config = installation.config(), with_address_settings(installation, overrides)
     is_renamed = (new_config.node, new_config.zone) != (config.node, config.zone)
     if is_renamed:
         from cli.cluster.rename import check_rename, rename
@@ -240,38 +242,38 @@ def change(
     check_addresses(opened)
     check_ports_free(new_config.listen, new_config.object_port, new_config.api_port)
     if cluster_listen:
-        open_to_others(installation, cluster_listen, plain_links=plain_links)
+        set_cluster_address(installation, cluster_listen, plain_links=plain_links)
     if is_renamed:
         rename(installation, new_config)
-    move(installation, overrides)
+    save_address_settings(installation, overrides)
 
 
-def move(installation: Installation, overrides: Mapping[str, Any]) -> None:
+def save_address_settings(installation: Installation, overrides: Mapping[str, Any]) -> None:
     """Save changed client address settings, given as a mapping of names to values.
 
     Raises:
         Conflict: Other nodes know this node by its old address.
     """
-    new_config = moved(installation, overrides)
+    new_config = with_address_settings(installation, overrides)
     if new_config != installation.config():
         installation.write_config(new_config)
 
 
-def moved(installation: Installation, overrides: Mapping[str, Any]) -> Config:
+def with_address_settings(installation: Installation, overrides: Mapping[str, Any]) -> Config:
     """Return the configuration with the given address settings applied.
 
     Raises:
         Conflict: Other nodes know this node by its old address.
     """
-    from noded.primary import roster_of
+    from noded.primary import membership_of
 
     config = installation.config()
     new_config = msgspec.structs.replace(config, **overrides)
     if new_config == config:
         return config
     is_known = config.cluster_listen and not config.identity
-    differs = any(getattr(new_config, name) != getattr(config, name) for name in PLACE)
-    if differs and is_known and len(roster_of(installation).members) > 1:
+    differs = any(getattr(new_config, name) != getattr(config, name) for name in ADDRESS_SETTINGS)
+    if differs and is_known and len(membership_of(installation).members) > 1:
         raise Conflict(
             "NotAlone",
             "the cluster address cannot change, because other nodes use it to reach this node",
@@ -290,7 +292,9 @@ def check_unchanged(
             "Running", "stop the cloud first (`ringstack down`) to change its public endpoints"
         )
     check_same_settings(config, cli_options)
-    settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
+    settings = {
+        name: name for name in (*ADDRESS_SETTINGS, "cluster_listen", "plain_links", "database")
+    } | {
         "proxies": "proxy_count",
         "name": "node",
         "zone": "zone",
@@ -303,7 +307,7 @@ def check_unchanged(
             raise Conflict("Running", f"stop the cloud first (`ringstack down`) to change --{flag}")
 
 
-def welcome(installation: Installation, began: float) -> None:
+def print_ready(installation: Installation, began: float) -> None:
     """Print the cloud's addresses once it is ready, with the time since `began`."""
     if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
         click.echo(panel(installation, "partly running: storage has started, the APIs have not"))
@@ -344,7 +348,7 @@ def prepare_compute(installation: Installation) -> dict[str, str]:
     config = installation.config()
     if compute_prerequisites.COMPUTE in config.without:
         return {"servers": "not on this machine"} if config.identity else {}
-    if missing := compute_prerequisites.missing(installation.data):
+    if missing := compute_prerequisites.missing_reason(installation.data):
         return {"servers": f"not on this machine: {missing}"}
     from cli.cloud.default_resources import is_seeded, seed_quietly, wait_for_host
 
@@ -487,7 +491,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     )
     if is_keeper or not is_member:  # Other nodes receive the object keys when they join.
         keyring.create(installation.object_keys, RealEnv())
-    device_cluster_record.take_newer(installation)
+    device_cluster_record.adopt_newer(installation)
     reader, writer = os.pipe()
     log_path = installation.logs / "supervisor.log"
     arguments = ["--data", str(installation.data), "--ready-fd", str(writer)]
@@ -538,7 +542,7 @@ def log_tail(installation: Installation, names: list[str]) -> str:
     return "\n".join(lines) + f"\nFull logs are in {installation.logs}."
 
 
-def stay(supervisor: subprocess.Popen[bytes]) -> int:
+def wait_in_foreground(supervisor: subprocess.Popen[bytes]) -> int:
     """Wait for the supervisor in the foreground, and return its exit status.
 
     Ctrl-C and SIGTERM stop the cloud.

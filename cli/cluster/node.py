@@ -19,7 +19,7 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
-from apid.operate.nodes import standings
+from apid.operate.nodes import node_statuses
 from cli.api_client import OpenStack
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import (
@@ -29,7 +29,7 @@ from cli.cloud.init_data_dir import (
     device_paths,
     node_name,
 )
-from cli.cloud.up import check_ports_free, free_port, split, start, welcome
+from cli.cloud.up import check_ports_free, free_port, print_ready, split, start
 from cli.cluster.readdress import check_cluster_listen
 from cli.options import data_option, json_option, without_option
 from core.data_format import DATA_FORMAT, describe_mismatch
@@ -43,7 +43,7 @@ from noded import wire
 from noded.gossip import call_node
 from ring.store import RingStore
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 STARTING_S = 10.0  # A node daemon starts listening shortly after `up` returns.
 KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
@@ -69,7 +69,7 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     from noded import primary
 
     installation = Installation(data)
-    roster = primary.roster_of(installation)
+    roster = primary.membership_of(installation)
     if installation.config().node == roster.keeper:
         text = primary.create_token(installation, RealEnv().wall_us(), valid_minutes * 60)
     else:
@@ -97,7 +97,7 @@ async def request_join_token(installation: Installation, roster: Membership, val
         installation.secrets().cluster_key,
         trust=Trust(installation.identity),
     )
-    await link.wait_up(ANSWER_S)
+    await link.wait_up(RESPONSE_TIMEOUT_S)
     try:
         return (await call_node(link, wire.TOKEN, wire.encode(valid_s))).decode()
     finally:
@@ -203,7 +203,7 @@ def join(
     click.echo(f"{member.name} joined the cluster; its {len(paths)} devices are staged.")
     if not no_start:
         start(installation, detach=True)
-        welcome(installation, began)
+        print_ready(installation, began)
     click.echo("Next, on the primary node: ringstack ring plan, then apply.")
     roster = Trust(installation.identity).roster()
     if len(roster.members) == 2:
@@ -246,10 +246,10 @@ def become_member(
         return pem, await join_client.join(address, pem, application)
 
     pem, welcome = asyncio.run(ask_to_join())
-    store_welcome(installation, config, pem, welcome)
+    store_join_response(installation, config, pem, welcome)
 
 
-def store_welcome(
+def store_join_response(
     installation: Installation, config: Config, pem: bytes, welcome: wire.JoinResponse
 ) -> None:
     """Store the primary node's join response, writing the settings last.
@@ -275,7 +275,7 @@ def store_welcome(
         make_directory((installation.data / "keys" / name).parent)
         write_durably(installation.data / "keys" / name, key)
     without = set(config.without)
-    if not welcome.database and out_of_reach(welcome.identity, config):
+    if not welcome.database and is_remote_loopback(welcome.identity, config):
         without.add(compute_prerequisites.COMPUTE)
     installation.write(
         msgspec.structs.replace(
@@ -291,7 +291,7 @@ def store_welcome(
     )
 
 
-def out_of_reach(url: str, config: Config) -> bool:
+def is_remote_loopback(url: str, config: Config) -> bool:
     """Return True if `url` is a loopback address of another machine's API."""
     assert config.cluster_listen is not None
     local_host = config.cluster_listen.rpartition(":")[0]
@@ -303,11 +303,11 @@ def out_of_reach(url: str, config: Config) -> bool:
 @json_option
 def list_(data: Path, *, as_json: bool) -> None:
     """List the nodes with their address, region, zone, devices and state."""
-    from noded.primary import roster_of
+    from noded.primary import membership_of
 
     installation = Installation(data)
-    roster = roster_of(installation)
-    rows = asyncio.run(standings(RealEnv(), installation, roster))
+    roster = membership_of(installation)
+    rows = asyncio.run(node_statuses(RealEnv(), installation, roster))
     if as_json:
         click.echo(json.dumps({"version": roster.version, "nodes": rows}, indent=2))
         return
@@ -327,10 +327,10 @@ def list_(data: Path, *, as_json: bool) -> None:
 @json_option
 def repair(data: Path, *, as_json: bool) -> None:
     """Compare the replicas on all nodes now, and repair any differences."""
-    from noded.primary import roster_of
+    from noded.primary import membership_of
 
     installation = Installation(data)
-    silent = asyncio.run(repair_now(installation, roster_of(installation)))
+    silent = asyncio.run(repair_now(installation, membership_of(installation)))
     if as_json:
         click.echo(json.dumps({"silent": silent}))
         return
@@ -346,7 +346,7 @@ async def repair_now(installation: Installation, roster: Membership) -> list[str
     async def request_repair(member: Member) -> str | None:
         link = Link(env, member.address, key, trust=trust)
         try:
-            if not await link.wait_up(ANSWER_S):
+            if not await link.wait_up(RESPONSE_TIMEOUT_S):
                 return member.name
             await call_node(link, wire.REPAIR)
         except RingstackError:
@@ -359,14 +359,14 @@ async def repair_now(installation: Installation, roster: Membership) -> list[str
     return [name for name in answers if name is not None]
 
 
-def answers(installation: Installation, name: str) -> bool:
+def is_reachable(installation: Installation, name: str) -> bool:
     """Return True if the daemon of the named node is reachable from here."""
-    from noded.primary import roster_of
+    from noded.primary import membership_of
 
-    roster = roster_of(installation)
+    roster = membership_of(installation)
     members = tuple(member for member in roster.members if member.name == name)
     alone = msgspec.structs.replace(roster, members=members)
-    return any(row["up"] for row in asyncio.run(standings(RealEnv(), installation, alone)))
+    return any(row["up"] for row in asyncio.run(node_statuses(RealEnv(), installation, alone)))
 
 
 async def servers_on(installation: Installation, name: str) -> list[str]:
@@ -426,7 +426,7 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     installation = Installation(data)
     if not installation.exists:
         raise Refused("NoInstallation", f"there is no cloud in {installation.data}")
-    if lost and answers(installation, name):
+    if lost and is_reachable(installation, name):
         raise Conflict(
             "NotLost", f"node {name} is still running: drain its devices, or stop it first"
         )
@@ -434,14 +434,14 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         raise click.UsageError("--accept-loss requires --lost.")
     keeper.require_primary(installation)
     # Raises for an unknown node and for the primary node.
-    keeper.roster_of(installation).without(name)
+    keeper.membership_of(installation).without(name)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     left = check_servers(installation, name, lost=lost or was_lost)
-    doubtful = rebalance.voices(installation).doubtful if lost else set()
+    doubtful = rebalance.query_quorum(installation).doubtful if lost else set()
     staged = keeper.remove(
         installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
     )
-    removed = keeper.roster_of(installation).member(name) is None
+    removed = keeper.membership_of(installation).member(name) is None
     if left:
         click.echo(f"Note: {left}.", err=True)
     if as_json:

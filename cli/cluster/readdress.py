@@ -17,19 +17,19 @@ from core.rpc.link import Link, split_host
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.gossip import call_node, take_roster
+from noded.gossip import accept_membership, call_node
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch
 from ring.new_devices import next_address
 from ring.store import RingStore
 
-ANSWER_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 # Marker file in the data directory, kept until the ring and membership list have the new address.
-UNDER_WAY = "readdressing"
+IN_PROGRESS = "readdressing"
 
 
-def open_to_others(installation: Installation, listen: str, *, plain_links: bool) -> None:
+def set_cluster_address(installation: Installation, listen: str, *, plain_links: bool) -> None:
     """Set or change a node's cluster address, in a new epoch that moves no data.
 
     Raises:
@@ -37,10 +37,10 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
         Refused: The address is invalid.
         Unavailable: The primary node is unreachable.
     """
-    from noded.primary import roster_of
+    from noded.primary import membership_of
 
     old = installation.config()
-    if old.cluster_listen is not None and len(roster_of(installation).members) > 1:
+    if old.cluster_listen is not None and len(membership_of(installation).members) > 1:
         if plain_links and not old.plain_links:
             raise Conflict(
                 "NotAlone", "other nodes expect TLS: --plain-links cannot change after they join"
@@ -63,7 +63,7 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
             )
         # Validate now, so that the change cannot be rejected after it has started.
         _addresses(installation, config, current)
-        write_durably(installation.data / UNDER_WAY, b"")
+        write_durably(installation.data / IN_PROGRESS, b"")
         installation.write_config(config)
     apply_new_address(installation)
 
@@ -73,7 +73,7 @@ def apply_new_address(installation: Installation) -> None:
 
     The function is safe to interrupt and repeat.
     """
-    note = installation.data / UNDER_WAY
+    note = installation.data / IN_PROGRESS
     if not note.exists():
         return
     from noded import primary
@@ -143,7 +143,7 @@ def readdress(installation: Installation, address: str) -> None:
         _send_readdress(installation, trust, primary_member.address, f"tls:{address}")
     )
     store = RingStore(installation.ring)
-    take_roster(trust, store, response.roster)
+    accept_membership(trust, store, response.roster)
     store.store(decode_epoch(response.ring, "the primary node's ring"))
     installation.write_config(msgspec.structs.replace(config, cluster_listen=address))
 
@@ -153,7 +153,7 @@ async def _send_readdress(
 ) -> wire.Readdressed:
     link = Link(RealEnv(), primary_address, installation.secrets().cluster_key, trust=trust)
     try:
-        if not await link.wait_up(ANSWER_S):
+        if not await link.wait_up(RESPONSE_TIMEOUT_S):
             raise Unavailable(
                 "NoKeeper", f"the primary node at {primary_address} is unreachable: try again"
             )

@@ -16,7 +16,7 @@ import click
 from rich.progress import BarColumn, Progress, TextColumn
 
 from apid.operate.cluster_state import QuorumStatus, RebalanceProgress
-from apid.operate.replication import RebalanceMonitor, voices_of
+from apid.operate.replication import RebalanceMonitor, quorum_status
 from cli.cluster.ring_view import format_bytes
 from core.duration import duration
 from core.errors import Unavailable
@@ -51,9 +51,9 @@ def query_cluster(
     return asyncio.run(work())
 
 
-def voices(installation: Installation) -> QuorumStatus:
+def query_quorum(installation: Installation) -> QuorumStatus:
     """Return the cluster's quorum status, which is empty if the cloud is not running."""
-    return query_cluster(installation, voices_of) or QuorumStatus(set(), set(), set())
+    return query_cluster(installation, quorum_status) or QuorumStatus(set(), set(), set())
 
 
 def follow(data: Path, goal: Goal) -> bool:

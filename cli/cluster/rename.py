@@ -27,7 +27,9 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     """Raise Conflict or Refused unless the node can take the new name and zone."""
     config, store = installation.config(), RingStore(installation.ring)
     check_member(Member(new_config.node, "tls:any:1", new_config.zone, new_config.ring_region))
-    roster = primary.roster_of(installation) if (installation.identity / ROSTER).exists() else None
+    roster = (
+        primary.membership_of(installation) if (installation.identity / ROSTER).exists() else None
+    )
     current = store.current()
     others = current is None or any(device.node != config.node for device in current.devices)
     if current is None or others or (roster is not None and len(roster.members) > 1):
@@ -99,7 +101,7 @@ def apply_rename(installation: Installation, database: str = "") -> None:
         if renamed(current.devices) != current.devices:
             store.publish(current.described(renamed(current.devices)))
         if (installation.identity / ROSTER).exists():
-            primary.take_name(installation, config)
+            primary.rename_primary(installation, config)
     if name != config.node:
         url = database or config.database
         _in_database(installation, url, lambda db: rename_host.rename(db, name, config.node))

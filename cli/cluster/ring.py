@@ -16,7 +16,7 @@ import click
 
 from apid.operate import ring_change, ring_facts
 from apid.operate.cluster_state import ClusterState, health
-from apid.operate.replication import look, sample_twice
+from apid.operate.replication import sample_cluster, sample_twice
 from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, staged_ring
 from apid.operate.ring_facts import staged_changes
 from cli.cloud.init_data_dir import node_name
@@ -223,7 +223,7 @@ def _live(data: Path) -> ClusterState | None:
         return None
     from cli.cluster import rebalance
 
-    return rebalance.query_cluster(installation, look)
+    return rebalance.query_cluster(installation, sample_cluster)
 
 
 def _follow(data: Path) -> None:
@@ -277,7 +277,7 @@ def throttle(data: Path, *, rate_mib_s: int) -> None:
 @data_option
 def abort(data: Path) -> None:
     """Abort the rebalance: restore the previous devices and move the data back."""
-    ring_change.turn_back(Installation(data), time.time_ns() // 1000)
+    ring_change.abort_change(Installation(data), time.time_ns() // 1000)
     click.echo("Rolling back; see ringstack ring status.")
 
 
@@ -306,7 +306,7 @@ def replace(data: Path, *, device: str, accept_loss: bool) -> None:
     from cli.cluster import rebalance
 
     installation = Installation(data)
-    voices = rebalance.voices(installation)
+    voices = rebalance.query_quorum(installation)
     number = ring_change.replace_device(installation, device, voices, accept_loss=accept_loss)
     click.echo(f"Staged device {number} to replace {device}; see ringstack ring plan.")
 
@@ -400,7 +400,7 @@ def locate(
         key, width = account_range_id(names[0]), epoch.index_replicas
         subject = f"account {names[0]}, range {key.hex()}"
     location = locate_key(epoch, key, width)
-    note = ring_view.unlocated(names[1:])
+    note = ring_view.offline_note(names[1:])
     if as_json:
         _print_json(ring_facts.describe_location(epoch, subject, key, location) | {"note": note})
     else:

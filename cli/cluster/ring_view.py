@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.console import Console
 from rich.table import Table
 
-from apid.operate.ring_change import Planned
+from apid.operate.ring_change import RingPlan
 from apid.operate.ring_facts import Held
 from ring.device import Device
 from ring.draft import Draft
@@ -15,7 +15,7 @@ from ring.policy import Policy
 from ring.report import TableReport
 
 
-def show_plan(planned: Planned) -> None:
+def show_plan(planned: RingPlan) -> None:
     """Print the staged changes, the total data movement and a row per device.
 
     For a two-node cluster, also warn about the nodes that it cannot run without.
@@ -117,7 +117,7 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
     _print(table)
 
 
-def unlocated(names: tuple[str, ...]) -> str | None:
+def offline_note(names: tuple[str, ...]) -> str | None:
     """Return a note that containers and objects cannot be located offline.
 
     Return None if `names` is empty.

@@ -22,7 +22,7 @@ from store.cluster import Target
 from store.connect import connect
 
 POLL_S = 0.3
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 
 
 class ScrubProgress(NamedTuple):
@@ -69,7 +69,7 @@ async def _scrub(
 ) -> list[ScrubProgress]:
     cluster = connect(installation, RealEnv(), background=True)
     try:
-        await cluster.wait_up(ANSWER_S)
+        await cluster.wait_up(RESPONSE_TIMEOUT_S)
         names = {device.id: device.name for device in cluster.epoch.devices}
         targets = [target for target in cluster.targets if target.link.up]
         if not targets:
@@ -80,14 +80,14 @@ async def _scrub(
             await target.link.ask(wire.SCRUB, target.device, head)
         if wait:
             await _wait(targets, before, names, bar=bar)
-            await _until_healed(targets)
+            await _wait_for_repair(targets)
         return [ScrubProgress(names[target.device], await _status(target)) for target in targets]
     finally:
         cluster.close()
 
 
 async def _status(target: Target) -> wire.DeviceStatus:
-    async with asyncio.timeout(ANSWER_S):
+    async with asyncio.timeout(RESPONSE_TIMEOUT_S):
         frame = await target.link.ask(wire.STATUS, target.device, b"")
     for status in wire.decode_status(frame.body) if frame.status == wire.OK else []:
         if status.device == target.device:
@@ -118,7 +118,7 @@ async def _wait(
                     left.remove(target)
 
 
-async def _until_healed(targets: list[Target], patience_s: float = 30.0) -> None:
+async def _wait_for_repair(targets: list[Target], patience_s: float = 30.0) -> None:
     """Wait up to `patience_s` seconds for repair to replace the damaged records."""
     deadline = asyncio.get_running_loop().time() + patience_s
     while asyncio.get_running_loop().time() < deadline:

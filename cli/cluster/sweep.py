@@ -19,7 +19,7 @@ from store.sweep.agent import RATE_BYTES_S
 from store.sweep.orphans import Orphans, Swept
 from store.sweep.tombstones import Reclaimed, Tombstones
 
-ANSWER_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 
 
 @click.command()
@@ -51,7 +51,7 @@ def sweep(data: Path, *, as_json: bool) -> None:
 async def _sweep(installation: Installation) -> tuple[Reclaimed, Swept]:
     cluster = connect(installation, RealEnv(), background=True)
     try:
-        await cluster.wait_up(ANSWER_S)
+        await cluster.wait_up(RESPONSE_TIMEOUT_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
         pace = Throttle(RATE_BYTES_S)

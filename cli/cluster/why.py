@@ -20,7 +20,7 @@ import click
 
 from apid.operate.slow_requests import traced
 from apid.operate.why_object import explain
-from cli.api_client import OpenStack, answered
+from cli.api_client import OpenStack, checked_body
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option, json_option
 from core.errors import Conflict, NotFound
@@ -116,7 +116,7 @@ async def _explain_server(installation: Installation, server: str) -> dict[str, 
             reply = await api.call("GET", f"/compute/why/{server_id}")
     finally:
         api.close()
-    report: dict[str, Any] = answered(reply)
+    report: dict[str, Any] = checked_body(reply)
     return report
 
 

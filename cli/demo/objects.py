@@ -26,21 +26,21 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from apid.operate.processes import processes
-from bench.client import Answer, Failed, S3Client, SwiftClient
+from bench.client import Failed, Response, S3Client, SwiftClient
 from cli.cloud import compute_prerequisites
 from cli.cloud.console import link_to_console
-from cli.cloud.env import near_variables
+from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import default_proxy_count, install
 from cli.cloud.up import (
-    PLACE,
+    ADDRESS_SETTINGS,
     check_ports_free,
     check_unchanged,
     command_line_for,
     explicit_options,
-    move,
     panel,
+    save_address_settings,
     start,
-    stay,
+    wait_in_foreground,
     wait_until_settled,
 )
 from cli.demo.server import show_server
@@ -93,7 +93,7 @@ def demo(
                 )
             asyncio.run(show_stack(installation))
         else:
-            asyncio.run(show(installation, near_variables(installation), tree or default_tree()))
+            asyncio.run(show(installation, local_variables(installation), tree or default_tree()))
             if guests_run(installation):
                 show_guests(installation, stay=remain)
     except BaseException:
@@ -103,7 +103,7 @@ def demo(
         raise
     if remain and supervisor is not None:
         click.echo(f"Open the web console: {link_to_console(installation)}")
-        sys.exit(stay(supervisor))
+        sys.exit(wait_in_foreground(supervisor))
 
 
 def ensure_running(
@@ -127,8 +127,9 @@ def ensure_running(
             proxy_count=default_proxy_count(),
         )
     else:
-        move(
-            installation, {name: port for name, port in explicit_options().items() if name in PLACE}
+        save_address_settings(
+            installation,
+            {name: port for name, port in explicit_options().items() if name in ADDRESS_SETTINGS},
         )
     config = installation.config()
     check_ports_free(config.listen, config.object_port, config.api_port)
@@ -144,7 +145,7 @@ def guests_run(installation: Installation) -> bool:
     """
     if compute_prerequisites.COMPUTE in installation.config().without:
         return False
-    if missing := compute_prerequisites.missing(installation.data):
+    if missing := compute_prerequisites.missing_reason(installation.data):
         click.echo(f"no servers on this machine: {missing}")
         return False
     from cli.cloud.default_resources import seed_quietly
@@ -185,7 +186,7 @@ class Item:
 
 
 @dataclass
-class Tally:
+class DemoStats:
     """Statistics of a demo run."""
 
     retries: int = 0
@@ -219,7 +220,7 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         raise Refused("EmptyTree", f"there are no files in {tree}")
     total = sum(item.size for item in items)
     click.echo(f"\nStoring {len(items)} files, {total / 1e6:.0f} MB of {tree} through S3")
-    tally = Tally()
+    tally = DemoStats()
     s3 = S3Client(
         values["AWS_ENDPOINT_URL"],
         values["AWS_ACCESS_KEY_ID"],
@@ -227,7 +228,7 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         values["AWS_DEFAULT_REGION"],
     )
     async with s3:
-        (await persist(lambda: s3.create_container(BUCKET), tally)).expect()
+        (await send_with_retries(lambda: s3.create_container(BUCKET), tally)).expect()
         await store_all(s3, items, installation, tally)
     async with SwiftClient.of(values) as swift:
         different = await compare_all(swift, items, tally)
@@ -236,7 +237,7 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         raise Corrupt("Different", f"{len(different)} files differ, the first is {different[0]}")
 
 
-async def persist(send: Callable[[], Awaitable[Answer]], tally: Tally) -> Answer:
+async def send_with_retries(send: Callable[[], Awaitable[Response]], tally: DemoStats) -> Response:
     """Send a request, retrying on 5xx responses and connection errors."""
     for _ in range(TRIES):
         try:
@@ -251,14 +252,14 @@ async def persist(send: Callable[[], Awaitable[Answer]], tally: Tally) -> Answer
 
 
 async def store_all(
-    s3: S3Client, items: list[Item], installation: Installation, tally: Tally
+    s3: S3Client, items: list[Item], installation: Installation, tally: DemoStats
 ) -> None:
     """Upload all files, and kill a storage node halfway through."""
     half = sum(item.size for item in items) / 2
 
     async def put(item: Item) -> None:
         body = item.path.read_bytes()
-        (await persist(lambda: s3.put(BUCKET, item.name, body), tally)).expect()
+        (await send_with_retries(lambda: s3.put(BUCKET, item.name, body), tally)).expect()
 
     def progress(done: float) -> None:
         if done >= half and not tally.killed:
@@ -274,12 +275,12 @@ def kill_storage_node(installation: Installation) -> str:
     return str(row["name"])
 
 
-async def compare_all(swift: SwiftClient, items: list[Item], tally: Tally) -> list[str]:
+async def compare_all(swift: SwiftClient, items: list[Item], tally: DemoStats) -> list[str]:
     """Download and compare all files, and return the names of those that differ."""
     different: list[str] = []
 
     async def get(item: Item) -> None:
-        response = await persist(lambda: swift.get(BUCKET, item.name), tally)
+        response = await send_with_retries(lambda: swift.get(BUCKET, item.name), tally)
         if response.status != 200 or response.body != item.path.read_bytes():
             different.append(item.name)
 
@@ -292,7 +293,7 @@ async def run_all(
     items: list[Item],
     work: Callable[[Item], Awaitable[None]],
     watch: Callable[[float], None] | None,
-    tally: Tally,
+    tally: DemoStats,
 ) -> None:
     """Process the files, AT_ONCE at a time, with a progress bar on a terminal."""
     console = Console()
@@ -323,7 +324,7 @@ async def run_all(
     tally.seconds[verb] = time.monotonic() - began
 
 
-def summary(items: list[Item], tally: Tally, different: list[str]) -> None:
+def summary(items: list[Item], tally: DemoStats, different: list[str]) -> None:
     """Print the demo's results and throughput."""
     total = sum(item.size for item in items)
     for verb, seconds in tally.seconds.items():

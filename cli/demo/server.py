@@ -66,7 +66,7 @@ class Demo:
         self._installation = installation
         self._cloud = cloud
         self._key = directory / "key"
-        self._made: list[str] = []  # API paths to delete, in reverse order.
+        self._created: list[str] = []  # API paths to delete, in reverse order.
         self._address = ""
 
     async def run(self, picture: Path) -> None:
@@ -81,7 +81,7 @@ class Demo:
         with step("guest has booted to its login prompt"):
             await until(lambda: self._prompt(server["id"]), "guest boot", READY_S)
         with step("floating IP accepts SSH connections"):
-            await self._float(server["id"])
+            await self._add_floating_ip(server["id"])
             await until(self._answers, "SSH", STEP_S)
         with step("volume attached"):
             volume_id = await self._attach(server["id"])
@@ -97,7 +97,7 @@ class Demo:
     async def _create(self) -> Body:
         pair = {"keypair": {"name": f"{NAME}-{os.getpid()}"}}
         keypair = (await self._cloud.call("POST", f"{COMPUTE}/os-keypairs", pair))["keypair"]
-        self._made.append(f"{COMPUTE}/os-keypairs/{keypair['name']}")
+        self._created.append(f"{COMPUTE}/os-keypairs/{keypair['name']}")
         self._key.write_text(keypair["private_key"])
         self._key.chmod(0o600)
         server = {
@@ -108,11 +108,11 @@ class Demo:
             "key_name": keypair["name"],
         }
         body = await self._cloud.call("POST", f"{COMPUTE}/servers", {"server": server})
-        self._made.append(f"{COMPUTE}/servers/{body['server']['id']}")
+        self._created.append(f"{COMPUTE}/servers/{body['server']['id']}")
         return dict(body["server"])
 
     async def _id(self, path: str, kind: str, name: str) -> str:
-        resource = await self._cloud.named(path, kind, name)
+        resource = await self._cloud.find_by_name(path, kind, name)
         if resource is None:
             raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
         return str(resource["id"])
@@ -131,14 +131,14 @@ class Demo:
         path = f"{COMPUTE}/servers/{server_id}/action"
         return True if PROMPT in (await self._cloud.call("POST", path, action))["output"] else None
 
-    async def _float(self, server_id: str) -> None:
+    async def _add_floating_ip(self, server_id: str) -> None:
         ports = await self._cloud.call("GET", f"{NETWORK}/ports?device_id={server_id}")
         body = {
             "floating_network_id": await self._id(f"{NETWORK}/networks", "networks", PUBLIC),
             "port_id": ports["ports"][0]["id"],
         }
         response = await self._cloud.call("POST", f"{NETWORK}/floatingips", {"floatingip": body})
-        self._made.append(f"{NETWORK}/floatingips/{response['floatingip']['id']}")
+        self._created.append(f"{NETWORK}/floatingips/{response['floatingip']['id']}")
         self._address = str(response["floatingip"]["floating_ip_address"])
 
     async def _ssh(self, command: str) -> str:
@@ -176,7 +176,7 @@ class Demo:
         path = f"{VOLUME}/volumes"
         response = await self._cloud.call("POST", path, {"volume": {"name": NAME, "size": 1}})
         volume_id = str(response["volume"]["id"])
-        self._made.append(f"{path}/{volume_id}")
+        self._created.append(f"{path}/{volume_id}")
 
         async def is_(status: str) -> bool | None:
             current_status = (await self._cloud.call("GET", f"{path}/{volume_id}"))["volume"][
@@ -189,7 +189,7 @@ class Demo:
         body = {"volumeAttachment": {"volumeId": volume_id}}
         await self._cloud.call("POST", attachments, body)
         await until(lambda: is_("in-use"), "attaching", STEP_S)
-        self._made.append(f"{attachments}/{volume_id}")
+        self._created.append(f"{attachments}/{volume_id}")
         return volume_id
 
     async def _disk(self) -> str | None:
@@ -202,7 +202,7 @@ class Demo:
         body = {"snapshot": {"volume_id": volume_id, "name": NAME, "force": True}}
         snapshot = (await self._cloud.call("POST", f"{VOLUME}/snapshots", body))["snapshot"]
         path = f"{VOLUME}/snapshots/{snapshot['id']}"
-        self._made.append(path)
+        self._created.append(path)
 
         async def done() -> bool | None:
             status = (await self._cloud.call("GET", path))["snapshot"]["status"]
@@ -218,7 +218,7 @@ class Demo:
 
     async def remove(self) -> None:
         """Delete all created resources, newest first."""
-        for path in reversed(self._made):
+        for path in reversed(self._created):
 
             async def gone(path: str = path) -> bool | None:
                 try:

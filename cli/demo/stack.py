@@ -94,7 +94,7 @@ def _get(name: str) -> dict[str, str]:
     return {"get_resource": name}
 
 
-def drawing(needs: Mapping[str, set[str]]) -> list[str]:
+def format_graph(needs: Mapping[str, set[str]]) -> list[str]:
     """Format a dependency graph, with one line per batch of concurrent resources.
 
     Each resource is followed by its dependencies.
@@ -142,7 +142,7 @@ class StackDemo:
         click.echo(
             f"\nTwo web servers from one template: {len(needs)} resources and their dependencies"
         )
-        for line in drawing(needs):
+        for line in format_graph(needs):
             click.echo(f"  {line}")
         with step("stack created, both guests signaled success"):
             body = {"stack_name": self._name, "template": stack_template}

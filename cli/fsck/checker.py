@@ -16,8 +16,14 @@ from collections.abc import AsyncIterator, Callable, Iterable
 import msgspec
 
 from cli.fsck.findings import Finding, Report
-from cli.fsck.pieces import Lack, Pieces, lack_of
-from cli.fsck.ranges import ReplicaListing, doubtful, lagging, miscounted, summarize_listing
+from cli.fsck.pieces import MissingPieces, Pieces, missing_pieces
+from cli.fsck.ranges import (
+    ReplicaListing,
+    check_statistics,
+    disputed_names,
+    lagging,
+    summarize_listing,
+)
 from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
@@ -31,9 +37,9 @@ from store.repair.peers import answer, call_for_body
 
 PAGE = 2_000
 TRIES = 4
-AGAIN_S = 0.7
+RECHECK_S = 0.7
 AT_ONCE = 16  # Concurrent reads.
-RANGES_AT_ONCE = 8
+RANGE_CONCURRENCY = 8
 SAMPLE = 500  # Names per range that are rechecked individually.
 
 # Called with the phase, the completed count and the total.
@@ -50,7 +56,7 @@ class Checker:
         *,
         deep: bool,
         down: bool = False,
-        again_s: float = AGAIN_S,
+        again_s: float = RECHECK_S,
     ) -> None:
         # Captured once, because the ring may change during the check.
         self._placement = cluster.placement
@@ -58,7 +64,7 @@ class Checker:
         self._deep = deep
         # If True, only this process serves the devices, so they are read-only and unchanging.
         self._down = down
-        self._again_s = 0.0 if down else again_s
+        self._recheck_s = 0.0 if down else again_s
         self._targets: dict[int, Target] = {}
         self._names = {device.id: device.name for device in cluster.epoch.devices}
         self._ranges: dict[bytes, set[int]] = defaultdict(set)
@@ -77,7 +83,7 @@ class Checker:
         for target in self._targets.values():
             await self._guarded(target, self._list_pieces(target))
         await self._check_records()
-        self._judge_orphans()
+        self._check_orphans()
         if self._deep:
             await self._read_everything()
         looked = self.report.looked
@@ -113,12 +119,12 @@ class Checker:
                 self.report.notes.append(f"{name} uses ring epoch {frame.epoch}, not {epoch}")
             for status in wire.decode_status(body):
                 if status.device == target.device:
-                    self._judge_status(name, status)
+                    self._check_status(name, status)
         self.report.looked["devices"] = len(self._targets)
         if self._placement.epoch.joint:
             self.report.notes.append(f"a rebalance is in progress: epoch {epoch} is a joint epoch")
 
-    def _judge_status(self, name: str, status: wire.DeviceStatus) -> None:
+    def _check_status(self, name: str, status: wire.DeviceStatus) -> None:
         if not (self._down or status.writable):
             self.report.find("read-only", f"{name} rejects writes")
         if status.doubt:
@@ -151,22 +157,24 @@ class Checker:
         total = len(self._ranges)
         self.report.looked["ranges"] = total
         range_ids = sorted(self._ranges)
-        for start in range(0, total, RANGES_AT_ONCE):
+        for start in range(0, total, RANGE_CONCURRENCY):
             self._progress("index ranges", start, total)
-            batch = range_ids[start : start + RANGES_AT_ONCE]
-            for findings in await asyncio.gather(*(self._compared(range_id) for range_id in batch)):
+            batch = range_ids[start : start + RANGE_CONCURRENCY]
+            for findings in await asyncio.gather(
+                *(self._compare_with_retries(range_id) for range_id in batch)
+            ):
                 for finding in findings:
                     self.report.find(*finding)
         self._progress("index ranges", total, total)
 
-    async def _compared(self, range_id: bytes) -> list[Finding]:
+    async def _compare_with_retries(self, range_id: bytes) -> list[Finding]:
         """Return the findings for one range that persist across retries."""
         for attempt in range(TRIES):
             findings = await self._compare(range_id)
             if not findings:
                 break
             if attempt < TRIES - 1:
-                await asyncio.sleep(self._again_s)
+                await asyncio.sleep(self._recheck_s)
         return findings
 
     async def _compare(self, range_id: bytes) -> list[Finding]:
@@ -187,8 +195,8 @@ class Checker:
                 raise listing
             else:
                 replicas[position] = listing
-                findings += miscounted(name, range_id, listing)
-        doubted = doubtful(replicas, majority.total)
+                findings += check_statistics(name, range_id, listing)
+        doubted = disputed_names(replicas, majority.total)
         self._speakers[range_id] = -1 if doubted or not replicas else targets[min(replicas)].device
         names_of = {p: self._names[target.device] for p, target in enumerate(targets)}
         ballots = await self._stuck(range_id, doubted)
@@ -218,7 +226,7 @@ class Checker:
             if not looked_at:
                 return {}
             if attempt < TRIES - 1:
-                await asyncio.sleep(self._again_s)
+                await asyncio.sleep(self._recheck_s)
         stuck = looked_at
         if len(stuck) == SAMPLE:
             for name in doubted[SAMPLE:]:
@@ -357,7 +365,7 @@ class Checker:
             if not self._doubted:
                 return
             if attempt:
-                await asyncio.sleep(self._again_s)
+                await asyncio.sleep(self._recheck_s)
             doubted, self._doubted = self._doubted, []
             for row in doubted:
                 await self._recheck_record(row, last=attempt == TRIES - 1)
@@ -390,7 +398,7 @@ class Checker:
             pieces = self._pieces.get(extent.blob)
             if pieces is not None:
                 pieces.named = True
-            is_complete = is_complete and self._lack(extent, pieces) is None
+            is_complete = is_complete and self._missing_pieces(extent, pieces) is None
         if not is_complete:
             self._doubted.append(row)
 
@@ -401,13 +409,13 @@ class Checker:
             self.report.find("bad", f"record {row.name!r}: {error.message}")
             return ()
 
-    def _lack(self, extent: Extent, pieces: Pieces | None) -> Lack | None:
+    def _missing_pieces(self, extent: Extent, pieces: Pieces | None) -> MissingPieces | None:
         policy = self._placement.policies[extent.policy]
         homes = {
             position: self._names[target.device]
             for position, target in enumerate(self._placement.blob_targets(extent.blob, policy))
         }
-        return lack_of(extent, pieces, policy, homes)
+        return missing_pieces(extent, pieces, policy, homes)
 
     async def _recheck_record(self, row: wire.NamingRow, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
@@ -415,8 +423,8 @@ class Checker:
         if now is None:
             return
         for extent in {extent.blob: extent for extent in self._blobs(now)}.values():
-            pieces = await self._places(extent)
-            lack = self._lack(extent, pieces)
+            pieces = await self._piece_locations(extent)
+            lack = self._missing_pieces(extent, pieces)
             if lack is None:
                 continue
             if not last:
@@ -443,7 +451,7 @@ class Checker:
                 best = wire.NamingRow(row.range_id, row.name, top, meta) if live else None
         return best
 
-    async def _places(self, extent: Extent) -> Pieces:
+    async def _piece_locations(self, extent: Extent) -> Pieces:
         """Return the current locations of a blob's pieces."""
         policy = self._placement.policies[extent.policy]
         numbers = sorted({*range(policy.width), 64})
@@ -456,7 +464,7 @@ class Checker:
                     blob_pieces.places.append((target.device, number))
         return blob_pieces
 
-    def _judge_orphans(self) -> None:
+    def _check_orphans(self) -> None:
         """Report the unreferenced blobs that the sweep should already have dropped."""
         young = 0
         for blob, blob_pieces in self._pieces.items():

@@ -31,7 +31,7 @@ from objectd.rpc.server import ObjectServer
 from store.cluster import Cluster
 from store.connect import connect
 
-ANSWER_S = 10.0
+RESPONSE_TIMEOUT_S = 10.0
 MIB = 1024 * 1024
 
 
@@ -70,7 +70,7 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
 async def _online(installation: Installation, report_progress: Tell, *, deep: bool) -> Report:
     cluster = connect(installation, RealEnv(), background=True)
     try:
-        await cluster.wait_up(ANSWER_S)
+        await cluster.wait_up(RESPONSE_TIMEOUT_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device is reachable, although the cloud is running")
         return await Checker(cluster, report_progress, deep=deep).run()
@@ -87,7 +87,7 @@ async def _offline(
         devices.open_all()
         report_progress("logs and indexes", 0, 0)
         devices.verify(deep=deep)
-        if len(devices.here) < len(epoch.devices):
+        if len(devices.local_devices) < len(epoch.devices):
             report.looked["devices"] = len(devices.devices)
             text = "devices on other nodes were not checked; start the cloud to check all devices"
             report.notes.append(text)
@@ -100,7 +100,7 @@ async def _offline(
         cluster = Cluster(RealEnv(), epoch, key, address_of=lambda _: address)
         cluster.start()
         try:
-            await cluster.wait_up(ANSWER_S)
+            await cluster.wait_up(RESPONSE_TIMEOUT_S)
             checker = Checker(cluster, report_progress, deep=False, down=True)
             checker.report = report
             await checker.run()

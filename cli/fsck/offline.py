@@ -77,13 +77,13 @@ class Offline:
         self._stack.close()
 
     @property
-    def here(self) -> tuple[RingDevice, ...]:
+    def local_devices(self) -> tuple[RingDevice, ...]:
         """The ring devices that are on this machine."""
         return devices_of(self._epoch.devices, self._installation.config().node)
 
     def open_all(self) -> None:
         """Open all local devices, and report those that fail to open as `away`."""
-        for ring_device in self.here:
+        for ring_device in self.local_devices:
             try:
                 self.devices[ring_device.id] = self._open(ring_device)
             except (Corrupt, Conflict, OSError, msgspec.MsgspecError) as error:

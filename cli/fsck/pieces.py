@@ -27,7 +27,7 @@ class Pieces(msgspec.Struct, gc=False):
     named: bool = False
 
 
-class Lack(NamedTuple):
+class MissingPieces(NamedTuple):
     """The missing copies or fragments of a blob.
 
     `lost` is True if the blob cannot be reconstructed.
@@ -42,9 +42,9 @@ class Lack(NamedTuple):
         return Finding(kind, f"blob {blob.hex()} of {name}: {self.text}")
 
 
-def lack_of(
+def missing_pieces(
     extent: Extent, pieces: Pieces | None, policy: Policy, homes: Mapping[int, str]
-) -> Lack | None:
+) -> MissingPieces | None:
     """Return the missing pieces of an extent's blob, or None if it is complete.
 
     `homes` maps piece positions to the names of their primary devices.
@@ -58,10 +58,10 @@ def lack_of(
             return None
         where = ", ".join(f"{number} (of {homes[number]})" for number in missing)
         good = len(layout.pieces) - len(missing)
-        return Lack(
+        return MissingPieces(
             good < layout.enough, f"{good} of {len(layout.pieces)} fragments, without {where}"
         )
     copies = len({device for device, number in places if number == layout.pieces[0]})
     if copies >= len(layout.pieces):
         return None
-    return Lack(copies < layout.enough, f"{copies} of {len(layout.pieces)} copies")
+    return MissingPieces(copies < layout.enough, f"{copies} of {len(layout.pieces)} copies")

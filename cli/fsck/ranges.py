@@ -38,7 +38,7 @@ def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats
     return ReplicaListing({row.name: row.ballot for row in listed}, live, digest, stats)
 
 
-def miscounted(device: str, range_id: bytes, listing: ReplicaListing) -> list[Finding]:
+def check_statistics(device: str, range_id: bytes, listing: ReplicaListing) -> list[Finding]:
     """Return a finding if a replica's statistics disagree with its listing."""
     reported = (listing.stats.held, listing.stats.count, listing.stats.digest)
     if reported == (len(listing.ballots), listing.live, listing.digest):
@@ -55,7 +55,7 @@ def miscounted(device: str, range_id: bytes, listing: ReplicaListing) -> list[Fi
     ]
 
 
-def doubtful(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
+def disputed_names(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
     """Return the names on which the listings of the `total` replicas do not all agree."""
     if len({listing.digest for listing in replicas.values()}) == 1 and len(replicas) == total:
         return []

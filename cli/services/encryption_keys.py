@@ -34,7 +34,7 @@ class Row(NamedTuple):
     name: str
     versions: int
     enabled: bool
-    made: str  # Creation time of the version that currently encrypts.
+    created: str  # Creation time of the version that currently encrypts.
 
 
 @click.group()
@@ -102,7 +102,7 @@ def show(data: Path, *, as_json: bool) -> None:
         return
     for row in rows:
         state = "enabled" if row.enabled else "disabled"
-        click.echo(f"{row.name:<32} {row.versions:>4} versions  {state:<8}  {row.made}")
+        click.echo(f"{row.name:<32} {row.versions:>4} versions  {state:<8}  {row.created}")
 
 
 def _default_key_rows(installation: Installation) -> list[Row]:
@@ -111,7 +111,7 @@ def _default_key_rows(installation: Installation) -> list[Row]:
     if len(files) < 2:
         return []
     made_s = files[max(files)].stat().st_mtime
-    return [Row(DEFAULT, len(files) - 1, enabled=True, made=_time(made_s))]
+    return [Row(DEFAULT, len(files) - 1, enabled=True, created=_time(made_s))]
 
 
 async def _named_key_rows(keys: StoredKeys) -> list[Row]:

@@ -96,7 +96,9 @@ def import_(
         local_source = located(source, product, Path(directory), console)
         attributes |= {"name": name or local_source.name, "container_format": "bare"}
         attributes["disk_format"] = format_of(local_source.path)
-        created = asyncio.run(Cloud(installation).make(attributes, local_source.path, console))
+        created = asyncio.run(
+            ImageClient(installation).create_image(attributes, local_source.path, console)
+        )
     if as_json:
         click.echo(json.dumps(created, indent=2))
     else:
@@ -238,7 +240,7 @@ def inspected(path: Path) -> Finding:
 # -- Upload ---------------------------------------------------------------------------------------
 
 
-class Cloud:
+class ImageClient:
     """Image API client that acts as the cloud's administrator."""
 
     def __init__(self, installation: Installation) -> None:
@@ -247,13 +249,13 @@ class Cloud:
         self._place = (host_of(config).strip("[]"), config.api_port)
         self._client = Client(near_url(config, config.api_port))
 
-    async def make(
+    async def create_image(
         self, attributes: dict[str, str], path: Path, console: Console
     ) -> dict[str, Any]:
         """Create an image, upload its data and wait until volumes can be created from it."""
         await self._cloud.log_in()
         token = self._cloud.token
-        created = answered(await self._call(token, "POST", "/v2/images", attributes))
+        created = checked_body(await self._call(token, "POST", "/v2/images", attributes))
         try:
             self._send(token, created["id"], path, console)
             if created["disk_format"] in CONVERTED:
@@ -261,7 +263,7 @@ class Cloud:
         except BaseException:
             await self._call(token, "DELETE", f"/v2/images/{created['id']}")
             raise
-        return answered(await self._call(token, "GET", f"/v2/images/{created['id']}"))
+        return checked_body(await self._call(token, "GET", f"/v2/images/{created['id']}"))
 
     async def _call(self, token: str, method: str, path: str, body: Any = None) -> Reply:
         headers = {"X-Auth-Token": token, "Accept": "application/json"}
@@ -292,7 +294,7 @@ class Cloud:
                 ) from None
         connection.close()
         if response.status != 204:
-            answered(Reply(response.status, {}, raw))
+            checked_body(Reply(response.status, {}, raw))
 
     async def _prepare(self, token: str, image_id: str, console: Console) -> None:
         """Request conversion to the form that volumes are created from, and wait for it.
@@ -310,13 +312,13 @@ class Cloud:
         console.print("converting", highlight=False)
         state = "wanted"
         while state == "wanted" and time.monotonic() - begun < READY_S:
-            state = answered(await self._call(token, "POST", path))["boot_form"]
+            state = checked_body(await self._call(token, "POST", path))["boot_form"]
             await asyncio.sleep(LOOK_S if state == "wanted" else 0)
         if state != "ready":
             console.print("the image cannot be converted, so volumes cannot be created from it")
 
 
-def answered(reply: Reply) -> dict[str, Any]:
+def checked_body(reply: Reply) -> dict[str, Any]:
     """Return a successful reply's body, or raise Refused or Conflict with its message."""
     body: dict[str, Any] = reply.json() or {}
     if reply.status < 300:

@@ -33,12 +33,12 @@ from cli.cluster.ring_view import format_bytes
 from cli.options import data_option, json_option
 from cli.services.volume_attachment import (
     Attached,
-    alive,
     check_root,
     check_tools,
     clear,
     create_device,
     devices_of,
+    is_alive,
     list_attachments,
     mounted,
     save_attachment,
@@ -121,14 +121,14 @@ def attach(
     check_tools()
     earlier = {existing.attachment_id for existing in list_attachments(installation)}
     attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
-    if not alive(installation, attachment):
+    if not is_alive(installation, attachment):
         clear(installation, attachment)
         try:
             create_device(installation, attachment, read_only=read_only or bool(snapshot or at))
         except RingstackError:
             # Otherwise the volume would stay `in-use` without a client.
             if attachment.attachment_id not in earlier:
-                forget(installation, attachment)
+                end_attachment(installation, attachment)
             raise
         save_attachment(installation, attachment)
     click.echo(json.dumps(msgspec.to_builtins(attachment)) if as_json else attachment.device)
@@ -157,7 +157,7 @@ def detach(data: Path, name: str) -> None:
         for device in devices_of(installation, attachment):
             if where := mounted(device):
                 raise Conflict("Mounted", f"{device} is mounted on {where}: unmount it first")
-        forget(installation, attachment)
+        end_attachment(installation, attachment)
     click.echo(f"{name} is detached")
 
 
@@ -181,7 +181,7 @@ def exports(data: Path, *, as_json: bool) -> None:
 # -- API and block daemon -------------------------------------------------------------------------
 
 
-class Cloud:
+class VolumeClient:
     """Clients for the Block Storage API and this machine's block daemon."""
 
     def __init__(self, installation: Installation) -> None:
@@ -223,7 +223,7 @@ class Cloud:
         reply = await self._call(
             "GET", f"/volumes/detail?all_tenants=1&name={quote(name, safe='')}"
         )
-        rows = good(reply)["volumes"]
+        rows = checked_body(reply)["volumes"]
         if not rows:
             raise NotFound("NoSuchVolume", f"there is no volume {name}")
         if len(rows) > 1:
@@ -240,7 +240,7 @@ class Cloud:
             Unavailable: The volume did not become available.
         """
         body = {"volume": {"name": name, "size": size}}
-        created = good(await self._call("POST", "/volumes", body))["volume"]
+        created = checked_body(await self._call("POST", "/volumes", body))["volume"]
         loop = asyncio.get_running_loop()
         deadline = loop.time() + CREATE_S
         row = await self.find(created["id"])
@@ -253,7 +253,7 @@ class Cloud:
     async def delete(self, name: str) -> None:
         """Delete a volume by ID or name."""
         row = await self.find(name)
-        good(await self._call("DELETE", f"/volumes/{row['id']}"))
+        checked_body(await self._call("DELETE", f"/volumes/{row['id']}"))
 
     async def attach(self, row: dict[str, Any], *, read_only: bool) -> Attached:
         """Attach a volume to this machine through the API."""
@@ -263,14 +263,14 @@ class Cloud:
             "connector": connector,
             "mode": "ro" if read_only else "rw",
         }
-        attachment = good(await self._call("POST", "/attachments", {"attachment": request}))[
-            "attachment"
-        ]
+        attachment = checked_body(
+            await self._call("POST", "/attachments", {"attachment": request})
+        )["attachment"]
         info = attachment["connection_info"]
         info = info.get("data") or info
         socket, export_name = info.get("unix_socket", ""), info.get("export", "")
         try:
-            good(
+            checked_body(
                 await self._call(
                     "POST", f"/attachments/{attachment['id']}/action", {"os-complete": {}}
                 )
@@ -293,7 +293,9 @@ class Cloud:
         """Export a read-only view of a snapshot or past time, without an attachment."""
         name = f"view-{snapshot or time_us}"[:64]
         kind, resource_id = ("volume", row["id"]) if snapshot is None else ("snapshot", snapshot)
-        resource = good(await self._call("GET", f"/{kind}s/{quote(resource_id, safe='')}"))[kind]
+        resource = checked_body(await self._call("GET", f"/{kind}s/{quote(resource_id, safe='')}"))[
+            kind
+        ]
         if resource.get("volume_id", row["id"]) != row["id"]:
             raise NotFound("NoSuchSnapshot", f"volume {row['id']} has no snapshot {snapshot}")
         info = await self.daemon.open(
@@ -316,17 +318,17 @@ class Cloud:
             view=True,
         )
 
-    async def let_go(self, attachment: Attached) -> None:
+    async def release(self, attachment: Attached) -> None:
         """Delete an attachment or close a view. It is not an error if it is already gone."""
         if attachment.view:
             await self.daemon.close(attachment.attachment_id)
             return
         reply = await self._call("DELETE", f"/attachments/{attachment.attachment_id}")
         if reply.status != 404:
-            good(reply)
+            checked_body(reply)
 
 
-def good(reply: Reply) -> Any:
+def checked_body(reply: Reply) -> Any:
     """Return a successful reply's body. Raise Unavailable for 5xx, and otherwise Refused."""
     body = reply.json() or {}
     if reply.status < 300:
@@ -339,11 +341,11 @@ def good(reply: Reply) -> Any:
     raise Refused("BlockStorage", text)
 
 
-def run(installation: Installation, work: Callable[[Cloud], Awaitable[T]]) -> T:
+def run(installation: Installation, work: Callable[[VolumeClient], Awaitable[T]]) -> T:
     """Run `work` with clients for the API and the block daemon, and return its result."""
 
     async def body() -> T:
-        cloud = Cloud(installation)
+        cloud = VolumeClient(installation)
         cloud.daemon.start()
         try:
             return await work(cloud)
@@ -353,10 +355,10 @@ def run(installation: Installation, work: Callable[[Cloud], Awaitable[T]]) -> T:
     return asyncio.run(body())
 
 
-def forget(installation: Installation, attachment: Attached) -> None:
+def end_attachment(installation: Installation, attachment: Attached) -> None:
     """End an attachment or view, and remove its local device and state files."""
     clear(installation, attachment)
-    run(installation, lambda cloud: cloud.let_go(attachment))
+    run(installation, lambda cloud: cloud.release(attachment))
     state_path(installation, attachment).unlink(missing_ok=True)
     state_path(installation, attachment).with_suffix(".psk").unlink(missing_ok=True)
 
@@ -382,7 +384,7 @@ def connect(
             raise Conflict("Attached", f"{name} is attached {mode}: detach it first")
         return existing
 
-    async def work(cloud: Cloud) -> Attached:
+    async def work(cloud: VolumeClient) -> Attached:
         row = await cloud.find(name)
         if view:
             return await cloud.view(row, snapshot, 0 if at is None else time_of(at))
@@ -394,7 +396,7 @@ def connect(
             raise Unavailable("NoSocket", "the volume is served on another machine")
         save_attachment(installation, attachment)
     except BaseException:  # An unrecorded attachment could never be detached by this command.
-        run(installation, lambda cloud: cloud.let_go(attachment))
+        run(installation, lambda cloud: cloud.release(attachment))
         raise
     if len(attachment.socket.encode()) > SOCKET_BYTES_MAX:
         click.echo(

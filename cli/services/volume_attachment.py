@@ -19,7 +19,7 @@ from core.installation import Installation
 from core.real import make_directory, write_durably
 
 DEVICE_S = 15.0
-GONE_S = 15.0
+DETACH_TIMEOUT_S = 15.0
 RETRY = ("retries=120", "retry-delay=1", "retry-exponential=no")
 PACKAGES = {"nbdfuse": "libnbd-bin", "nbdkit": "nbdkit", "fusermount3": "fuse3", "losetup": "mount"}
 BLOCKS, BOOT = Path("/sys/block"), Path("/proc/sys/kernel/random/boot_id")
@@ -181,7 +181,7 @@ def client_of(device: str, blocks: Path = BLOCKS) -> str:
         return ""
 
 
-def alive(installation: Installation, attachment: Attached, blocks: Path = BLOCKS) -> bool:
+def is_alive(installation: Installation, attachment: Attached, blocks: Path = BLOCKS) -> bool:
     """Return True if the attachment's device exists and still serves this volume."""
     if not attachment.device:
         return False
@@ -193,7 +193,7 @@ def alive(installation: Installation, attachment: Attached, blocks: Path = BLOCK
         backing_path = backing.read_text()
     except OSError:
         return False
-    return attachment.attachment_id in backing_path and shows(
+    return attachment.attachment_id in backing_path and is_nbdfuse_for(
         attachment.pid, mount_point(installation, attachment)
     )
 
@@ -203,24 +203,26 @@ def devices_of(installation: Installation, attachment: Attached) -> list[str]:
 
     After a reboot, the recorded device may belong to another volume.
     """
-    if not attachment.pid and alive(installation, attachment):
+    if not attachment.pid and is_alive(installation, attachment):
         return [attachment.device]
     return loops_of(mount_point(installation, attachment) / "volume")
 
 
 def clear(installation: Installation, attachment: Attached) -> None:
     """Remove an attachment's device, mount and nbdfuse process, if they exist."""
-    if not attachment.pid and alive(installation, attachment):
+    if not attachment.pid and is_alive(installation, attachment):
         subprocess.run(["nbd-client", "-d", attachment.device], capture_output=True, check=False)
     directory = mount_point(installation, attachment)
     for device in loops_of(directory / "volume"):
         command("losetup", "-d", device)
-    wait_for(lambda: not loops_of(directory / "volume"), GONE_S)
-    if os.path.ismount(directory) or broken(directory):
+    wait_for(lambda: not loops_of(directory / "volume"), DETACH_TIMEOUT_S)
+    if os.path.ismount(directory) or is_stale_mount(directory):
         command("fusermount3", "-u", "-z", str(directory))
-    if shows(attachment.pid, directory):
-        wait_for(lambda: not shows(attachment.pid, directory), GONE_S, fail=False)
-        if shows(attachment.pid, directory):
+    if is_nbdfuse_for(attachment.pid, directory):
+        wait_for(
+            lambda: not is_nbdfuse_for(attachment.pid, directory), DETACH_TIMEOUT_S, fail=False
+        )
+        if is_nbdfuse_for(attachment.pid, directory):
             os.kill(attachment.pid, signal.SIGTERM)
     if directory.is_dir():
         directory.rmdir()
@@ -240,7 +242,7 @@ def loops_of(path: Path) -> list[str]:
     return loop_devices
 
 
-def broken(directory: Path) -> bool:
+def is_stale_mount(directory: Path) -> bool:
     """Return True if a directory is a FUSE mount whose daemon has died."""
     try:
         directory.stat()
@@ -251,7 +253,7 @@ def broken(directory: Path) -> bool:
     return False
 
 
-def shows(pid: int, directory: Path) -> bool:
+def is_nbdfuse_for(pid: int, directory: Path) -> bool:
     """Return True if `pid` is the nbdfuse process of this directory.
 
     The command line is checked because PIDs are reused.

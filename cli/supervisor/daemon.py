@@ -83,7 +83,7 @@ class Daemon:
         self.stopping = False
         self.listener: socket.socket | None = None
         self._alive_fd = -1
-        self._has_spoken = True  # True if a heartbeat arrived since the last check.
+        self._has_heartbeat = True  # True if a heartbeat arrived since the last check.
         self._silent_s = 0.0
         self._shown = (False, False, False, "")  # The fields of `state` that were last written.
         self._reporting: asyncio.Task[None] | None = None
@@ -96,7 +96,7 @@ class Daemon:
         its report had no reader.
         """
         reader, writer = os.pipe()
-        alive = self._listen_for_life()
+        alive = self._listen_for_heartbeats()
         inherited = [writer, alive, *([] if self.listener is None else [self.listener.fileno()])]
         with self._log_path().open("ab") as sink:
             self._process = await asyncio.create_subprocess_exec(
@@ -152,16 +152,16 @@ class Daemon:
             self.state.starting = False
             reported.set()
 
-    def _listen_for_life(self) -> int:
+    def _listen_for_heartbeats(self) -> int:
         """Create the heartbeat pipe and return the write end for the new process."""
         self._stop_listening()
         self._alive_fd, alive = os.pipe()
         asyncio.get_running_loop().add_reader(self._alive_fd, self._on_heartbeat)
-        self._has_spoken, self._silent_s = True, 0.0
+        self._has_heartbeat, self._silent_s = True, 0.0
         return alive
 
     def _on_heartbeat(self) -> None:
-        self._has_spoken = True
+        self._has_heartbeat = True
         # End of file means that the process has exited.
         if not os.read(self._alive_fd, 4096):
             self._stop_listening()
@@ -172,7 +172,7 @@ class Daemon:
             os.close(self._alive_fd)
             self._alive_fd = -1
 
-    def look(self, passed_s: float) -> bool:
+    def check_heartbeat(self, passed_s: float) -> bool:
         """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
 
         Only `passed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
@@ -180,7 +180,7 @@ class Daemon:
         Returns:
             True if the state that `status` shows has changed.
         """
-        spoke, self._has_spoken = self._has_spoken, self._alive_fd < 0
+        spoke, self._has_heartbeat = self._has_heartbeat, self._alive_fd < 0
         self._silent_s = 0.0 if spoke else self._silent_s + passed_s
         self.state.silent = self.state.ready and self._silent_s >= hang_detection.SILENT_S
         if self._silent_s >= hang_detection.SILENT_S:

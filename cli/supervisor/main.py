@@ -26,7 +26,7 @@ import msgspec
 
 from cli.cloud import compute_prerequisites
 from cli.listener import listener_at
-from cli.ownership import hand_over
+from cli.ownership import restore_owner
 from cli.supervisor import hang_detection
 from cli.supervisor.backoff import after_exit
 from cli.supervisor.daemon import Daemon, DaemonSpec
@@ -42,7 +42,7 @@ from ring.local import objectd_names
 from ring.store import RingStore
 
 log = logging.getLogger("ringstack.supervisor")
-ROOM_S = 2.0
+BALLAST_INTERVAL_S = 2.0
 BACKLOG = 1024
 LOG_CHECK_S = 30.0
 FOLLOW_S = 1.0
@@ -88,7 +88,7 @@ class Supervisor:
                 self._spawn(self._watch(daemon))
         self._spawn(self._trim_logs())
         if ready_fd is not None:
-            message = b"ready" if started else " ".join(self.useless()).encode()
+            message = b"ready" if started else " ".join(self.unready_daemons()).encode()
             # The process that waited for the result has exited.
             with contextlib.suppress(BrokenPipeError):
                 os.write(ready_fd, STOPPED if self._stop.is_set() else message)
@@ -103,7 +103,7 @@ class Supervisor:
         for listener in listeners.values():
             listener.close()
         self._installation.state_file.unlink(missing_ok=True)
-        hand_over(self._installation)
+        restore_owner(self._installation)
         self._installation.pid_file.unlink(missing_ok=True)
         self._installation.stopping_file.unlink(missing_ok=True)
         return 0 if started else 1
@@ -141,7 +141,7 @@ class Supervisor:
                 return False
         return True
 
-    def useless(self) -> list[str]:
+    def unready_daemons(self) -> list[str]:
         """Return the names of started daemons that are not ready or serve no device."""
         states = [daemon.state for daemon in self.daemons if daemon.state.pid]
         return [
@@ -221,7 +221,7 @@ class Supervisor:
     async def _monitor_hangs(self) -> None:
         while True:
             await asyncio.sleep(hang_detection.LOOK_S)
-            changed = [daemon.look(hang_detection.LOOK_S) for daemon in self.daemons]
+            changed = [daemon.check_heartbeat(hang_detection.LOOK_S) for daemon in self.daemons]
             if any(changed):
                 self._write_state()
 
@@ -230,7 +230,7 @@ class Supervisor:
         ballast = Ballast(self._installation.data)
         while True:
             ballast.balance()
-            await asyncio.sleep(ROOM_S)
+            await asyncio.sleep(BALLAST_INTERVAL_S)
 
     async def _trim_logs(self) -> None:
         while True:
@@ -279,8 +279,9 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         specs.append(DaemonSpec("meterd", 1, arguments, late=True, thrifty=True, outlasts=2))
     specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
     specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, thrifty=True))
-    if compute_prerequisites.COMPUTE not in config.without and not compute_prerequisites.missing(
-        installation.data
+    if (
+        compute_prerequisites.COMPUTE not in config.without
+        and not compute_prerequisites.missing_reason(installation.data)
     ):
         specs += agent_specs(installation)
     return specs

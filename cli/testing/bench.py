@@ -41,7 +41,7 @@ def bench() -> None:
     """Run load benchmarks."""
 
 
-def words(_context: click.Context, option: click.Parameter, value: str) -> tuple[str, ...]:
+def parse_choices(_context: click.Context, option: click.Parameter, value: str) -> tuple[str, ...]:
     """Parse a comma-separated option value and validate it against CHOICES."""
     allowed = CHOICES[option.name or ""]
     selected = tuple(word.strip() for word in value.split(",") if word.strip())
@@ -51,20 +51,20 @@ def words(_context: click.Context, option: click.Parameter, value: str) -> tuple
     return selected
 
 
-def listed(name: str) -> Callable[[F], F]:
+def subset_option(name: str) -> Callable[[F], F]:
     """Return an option `--name` that takes a subset of its CHOICES, by default all."""
     everything = ",".join(CHOICES[name])
     return click.option(
-        f"--{name}", default=everything, show_default=True, callback=words, metavar="LIST"
+        f"--{name}", default=everything, show_default=True, callback=parse_choices, metavar="LIST"
     )
 
 
 @bench.command("object")
 @click.option("--data", type=DIRECTORY, help="Measure the running cloud in this directory.")
 @click.option("--own", is_flag=True, help="Start a temporary cloud (the default).")
-@listed("api")
-@listed("operations")
-@listed("sizes")
+@subset_option("api")
+@subset_option("operations")
+@subset_option("sizes")
 @click.option(
     "--seconds",
     type=click.FloatRange(0.05),
@@ -300,12 +300,12 @@ def block(
         name = f"bench-{os.getpid()}"
         stack.enter_context(volume.scratch_volume(installation, name, size))
         attachment = volume.connect(installation, name, read_only=False, snapshot=None, at=None)
-        stack.callback(volume.forget, installation, attachment)
+        stack.callback(volume.end_attachment, installation, attachment)
         supervisor = installation.supervisor_pid()
         servers = [
             blocks.Server("ringstack", volume_attachment.uri_of(attachment), [supervisor or 0])
         ]
-        servers += stack.enter_context(blocks.floors(root, size << 30))
+        servers += stack.enter_context(blocks.start_baselines(root, size << 30))
         servers += [peer_server(text) for text in peer]
         if peer_rbd:
             announce("starting a Ceph cluster")
@@ -366,7 +366,7 @@ def identity(
     """Benchmark logins and token validation, over HTTP and in process."""
     from bench import identity as load
     from bench.peer_keystone import PROJECT, USER, KeystonePeer, install
-    from cli.cloud.env import near_variables
+    from cli.cloud.env import local_variables
     from core.real import RealEnv
 
     python = peer_python or KEYSTONE_DIRECTORY.expanduser() / "bin" / "python"
@@ -377,7 +377,7 @@ def identity(
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
         announce("starting a cloud")
         installation = stack.enter_context(cloud(data, root))
-        values = near_variables(installation)
+        values = local_variables(installation)
         accounts = [
             load.Account(
                 "ringstack",

@@ -21,7 +21,7 @@ import msgspec
 
 from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
-from cli.cloud.env import near_variables
+from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
 from cli.testing.block_crash import block_crash
@@ -63,7 +63,7 @@ def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, .
     return kinds
 
 
-def parse_troubles(_context: object, _option: object, value: str) -> tuple[str, ...]:
+def parse_faults(_context: object, _option: object, value: str) -> tuple[str, ...]:
     """Parse a fault list such as `kill,partition`. `none` gives an empty tuple."""
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
     unknown = [kind for kind in kinds if kind not in TROUBLE_KINDS]
@@ -97,7 +97,7 @@ def linear(
     as_json: bool,
 ) -> None:
     """Test that concurrent S3 and Swift requests are linearizable while daemons are killed."""
-    contest = Contest(clients, seconds, keys, nemesis, seed)
+    contest = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
@@ -108,7 +108,7 @@ def linear(
     sys.exit(report(*outcome, as_json=as_json))
 
 
-class Contest(NamedTuple):
+class LinearizabilityOptions(NamedTuple):
     """Parameters of a linearizability test: clients, duration, keys and faults."""
 
     clients: int
@@ -118,13 +118,15 @@ class Contest(NamedTuple):
     seed: int
 
 
-KEEPERS_EVERY = 4  # One extra client uses a versioned bucket for this many ordinary clients.
+VERSIONING_CLIENT_EVERY = (
+    4  # One extra client uses a versioned bucket for this many ordinary clients.
+)
 RULE_DAY_S = 2  # Length of a lifecycle day for the versioned bucket's rule.
 # The second history is that of the versioned bucket.
 Outcome = tuple[History, History, list[str], dict[str, int]]
 
 
-def run_on_single_node(directory: Path, contest: Contest) -> Outcome:
+def run_on_single_node(directory: Path, contest: LinearizabilityOptions) -> Outcome:
     """Run the test against a single-node cloud like one that `ringstack up` creates."""
     installation = Installation(directory / "data")
     install(
@@ -140,20 +142,20 @@ def run_on_single_node(directory: Path, contest: Contest) -> Outcome:
     installation.write_config(msgspec.structs.replace(config, lifecycle_day_s=RULE_DAY_S))
     supervisor = start(installation, detach=False)
     try:
-        return asyncio.run(contend([endpoints_of(installation)], [installation], contest))
+        return asyncio.run(run_clients([endpoints_of(installation)], [installation], contest))
     finally:
         supervisor.terminate()
         supervisor.wait()
 
 
-def on_nodes(directory: Path, count: int, contest: Contest) -> Outcome:
+def on_nodes(directory: Path, count: int, contest: LinearizabilityOptions) -> Outcome:
     """Run the test against several nodes, each in its own network namespace."""
     with live_cluster(count, min(3, count), keep=False, quiet=True, directory=directory) as (
         cluster,
         _,
     ):
         return asyncio.run(
-            contend(
+            run_clients(
                 [node.endpoints() for node in cluster.nodes],
                 [node.installation for node in cluster.nodes],
                 contest,
@@ -169,7 +171,7 @@ def on_nodes(directory: Path, count: int, contest: Contest) -> Outcome:
 @click.option(
     "--nemesis",
     default=",".join(TROUBLE_KINDS),
-    callback=parse_troubles,
+    callback=parse_faults,
     metavar="LIST",
     help=f"[default: all of {', '.join(TROUBLE_KINDS)}]",
 )
@@ -217,12 +219,12 @@ def durable(
 ) -> None:
     """Test durability on several nodes under successive node, network and disk failures."""
     from sim.chaos import durability
-    from sim.chaos.faults import TROUBLES
+    from sim.chaos.faults import FAULTS
 
     options = durability.Options(
         objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
     )
-    troubles = [trouble for trouble in TROUBLES if trouble.kind in nemesis]
+    troubles = [trouble for trouble in FAULTS if trouble.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(durability.HEADER)
         results = asyncio.run(durability.Check(cluster, options, say).run(troubles))
@@ -314,7 +316,7 @@ def finish(good: Sequence[bool], report: str) -> None:
 
 def endpoints_of(installation: Installation) -> Endpoints:
     """Return the endpoints and root credentials of a single-node cloud."""
-    values = near_variables(installation)
+    values = local_variables(installation)
     return Endpoints(
         values["AWS_ENDPOINT_URL"],
         values["AWS_ACCESS_KEY_ID"],
@@ -326,10 +328,10 @@ def endpoints_of(installation: Installation) -> Endpoints:
     )
 
 
-async def contend(
+async def run_clients(
     endpoints: Sequence[Endpoints],
     installations: Sequence[Installation],
-    contest: Contest,
+    contest: LinearizabilityOptions,
     *,
     partition: Partition | None = None,
 ) -> Outcome:
@@ -369,7 +371,7 @@ async def contend(
         live_versions.LiveVersionClient(
             version_history, endpoints[number % len(endpoints)], number, ids, seed=contest.seed
         )
-        for number in range(max(2, contest.clients // KEEPERS_EVERY))
+        for number in range(max(2, contest.clients // VERSIONING_CLIENT_EVERY))
     ]
     nemesis_task = asyncio.create_task(faults.run())
     await asyncio.gather(
@@ -378,8 +380,8 @@ async def contend(
     )
     nemesis_task.cancel()
     await asyncio.gather(nemesis_task, return_exceptions=True)
-    wrong = [text for worker in workers for text in worker.wrong]
-    wrong += [text for version_client in keepers for text in version_client.wrong]
+    wrong = [text for worker in workers for text in worker.violations]
+    wrong += [text for version_client in keepers for text in version_client.violations]
     wrong += await live_versions.verify_final_state(endpoints[0], version_history)
     return history, version_history, wrong, faults.done
 

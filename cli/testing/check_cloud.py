@@ -15,16 +15,16 @@ import msgspec
 from rich.console import Console
 
 from apid.check.checker import PATH, CheckResult, RepairRequest, RepairResult
-from apid.check.compare import Difference, lasting
-from cli.api_client import answered
+from apid.check.compare import Difference, persistent_differences
+from cli.api_client import checked_body
 from cli.options import data_option, json_option
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 
-AGAIN_S = 6.0  # Longer than the hosts' report interval of four seconds.
-ANSWER_S = 600.0
+RECHECK_S = 6.0  # Longer than the hosts' report interval of four seconds.
+RESPONSE_TIMEOUT_S = 600.0
 Struct = TypeVar("Struct", bound=msgspec.Struct)
 
 
@@ -56,7 +56,7 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
     if installation.supervisor_pid() is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     result, differences, done = asyncio.run(
-        compared(installation, quiet=as_json, mend=mend, remove=remove)
+        check_twice(installation, quiet=as_json, mend=mend, remove=remove)
     )
     if as_json:
         document = {
@@ -72,7 +72,7 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
     sys.exit(bool(differences))
 
 
-async def compared(
+async def check_twice(
     installation: Installation, *, quiet: bool, mend: bool = False, remove: tuple[str, ...] = ()
 ) -> tuple[CheckResult, list[Difference], RepairResult]:
     """Run the check twice and optionally repair the differences that persist.
@@ -89,8 +89,8 @@ async def compared(
         kind: type[Struct], repair_request: RepairRequest | None = None
     ) -> Struct:
         method = "GET" if repair_request is None else "POST"
-        reply = await api.call(method, PATH, repair_request, timeout_s=ANSWER_S)
-        body: Any = answered(reply)
+        reply = await api.call(method, PATH, repair_request, timeout_s=RESPONSE_TIMEOUT_S)
+        body: Any = checked_body(reply)
         return msgspec.convert(body, kind)
 
     try:
@@ -99,9 +99,9 @@ async def compared(
         if not first.differences:
             return first, [], RepairResult((), ())
         with _status("checking again in a few seconds: operations may be in progress", quiet=quiet):
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RECHECK_S)
             second = await call_check_api(CheckResult)
-        differences = lasting(first.differences, second.differences)
+        differences = persistent_differences(first.differences, second.differences)
         done = RepairResult((), ())
         if differences and (mend or remove):
             to_repair = [difference for difference in differences if difference.asked or mend]

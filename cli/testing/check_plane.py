@@ -25,7 +25,7 @@ from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
-from cli.testing.check_cloud import compared
+from cli.testing.check_cloud import check_twice
 from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
 from core.runtime.parent_death import PARENT
@@ -33,7 +33,7 @@ from core.sql.database import Database
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:
-    from sim.chaos.control_plane import LiveStage
+    from sim.chaos.control_plane import LiveDriver
 
 REST_S = 30.0  # Time allowed for all operations to finish after the faults stop.
 AHEAD_S = 60.0
@@ -53,7 +53,7 @@ class Options(NamedTuple):
     seed: int
 
 
-class Verdict(msgspec.Struct):
+class PlaneResult(msgspec.Struct):
     """The test result. `answers` counts responses by HTTP status, where 0 means no response."""
 
     wrong: list[str]
@@ -107,7 +107,7 @@ def plane(
     options = Options(users, minutes, every_s, seed)
     try:
         with running(directory, database) as clouds:
-            verdict = asyncio.run(endure(clouds, options, logged=logged))
+            verdict = asyncio.run(run_test(clouds, options, logged=logged))
     finally:
         if keep:
             click.echo(f"data is in {directory}", err=True)
@@ -120,7 +120,7 @@ def plane(
     sys.exit(bool(verdict.wrong))
 
 
-def show(verdict: Verdict) -> None:
+def show(verdict: PlaneResult) -> None:
     """Print the test result in human-readable form."""
     answers = ", ".join(f"{count:,} x {code or 'none'}" for code, count in verdict.answers.items())
     faults = ", ".join(f"{count} x {kind}" for kind, count in verdict.faults.items())
@@ -209,9 +209,9 @@ def second_api_dir(first: Installation, data: Path) -> Installation:
     return second
 
 
-async def endure(clouds: list[Installation], options: Options, *, logged: bool) -> Verdict:
+async def run_test(clouds: list[Installation], options: Options, *, logged: bool) -> PlaneResult:
     """Set up the cloud, run the workload under faults and check the final state."""
-    from sim.chaos.control_plane import KEPT, EventLog, LiveCloudUnderTest, LiveStage
+    from sim.chaos.control_plane import KEPT, EventLog, LiveCloudUnderTest, LiveDriver
 
     def say(line: str) -> None:
         if logged:
@@ -222,22 +222,24 @@ async def endure(clouds: list[Installation], options: Options, *, logged: bool) 
     doors = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
     url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
     database = Database(url)
-    stage = LiveStage(LiveCloudUnderTest(first, doors, event_log), database, options.seed)
+    stage = LiveDriver(LiveCloudUnderTest(first, doors, event_log), database, options.seed)
     try:
-        await stage.furnish()
-        faults = await trouble(clouds, stage, options)
-        rest_s, stuck = await stage.rest()
-        wrong = [f"stuck: {operation}" for operation in stuck] + await stage.judge.check(KEPT)
+        await stage.create_initial_resources()
+        faults = await run_with_faults(clouds, stage, options)
+        rest_s, stuck = await stage.wait_until_idle()
+        wrong = [f"stuck: {operation}" for operation in stuck] + await stage.checker.check(KEPT)
         if rest_s > REST_S:
             wrong.append(f"the cloud took {rest_s:.0f} s to converge")
         wrong += await differences(first)
         wrong += await stage.clear() + await differences(first)
     finally:
         await database.close()
-    return Verdict(event_log.wrong + wrong, dict(stage.ledger.answers), faults, rest_s)
+    return PlaneResult(event_log.violations + wrong, dict(stage.ledger.answers), faults, rest_s)
 
 
-async def trouble(clouds: list[Installation], stage: LiveStage, options: Options) -> dict[str, int]:
+async def run_with_faults(
+    clouds: list[Installation], stage: LiveDriver, options: Options
+) -> dict[str, int]:
     """Run the workload under faults and return the fault counts by kind.
 
     Processes of the first installation are killed or paused, and the second API process is paused.
@@ -268,7 +270,7 @@ async def trouble(clouds: list[Installation], stage: LiveStage, options: Options
 
 async def differences(installation: Installation) -> list[str]:
     """Return the findings and notes of `ringstack check cloud`."""
-    result, persistent, _ = await compared(installation, quiet=True)
+    result, persistent, _ = await check_twice(installation, quiet=True)
     return [f"{difference.code}: {difference.text}" for difference in persistent] + [
         f"note: {note}" for note in result.notes
     ]

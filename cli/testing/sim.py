@@ -79,12 +79,12 @@ def sim(
         sys.exit(status)
     if seed is not None:
         sys.exit(run_single_seed(seed, broken, as_json=as_json))
-    sys.exit(many(first, seeds or 100, broken, as_json=as_json))
+    sys.exit(run_seeds(first, seeds or 100, broken, as_json=as_json))
 
 
 def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
     """Run one seed, print its log and return the exit status."""
-    outcome = quietly(seed, broken)
+    outcome = run_quietly(seed, broken)
     if as_json:
         click.echo(json.dumps(outcome._asdict(), indent=2))
         return bool(outcome.problem)
@@ -99,7 +99,7 @@ def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
     return bool(outcome.problem)
 
 
-def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
+def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
     """Run seeds on all cores and report those that violate an invariant."""
     began = time.monotonic()
     bad: list[Outcome] = []
@@ -131,7 +131,7 @@ def replay_command(seed: int, broken: frozenset[str]) -> str:
     return " ".join([f"ringstack sim --seed {seed}", *(f"--mutant {name}" for name in broken)])
 
 
-def quietly(seed: int, broken: frozenset[str]) -> Outcome:
+def run_quietly(seed: int, broken: frozenset[str]) -> Outcome:
     """Run a seed with the logging of the simulated processes suppressed."""
     logging.getLogger("ringstack").setLevel(logging.CRITICAL + 1)
     return run_seed(seed, broken=broken)
@@ -145,7 +145,9 @@ def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcom
     deaf = (signal.SIGINT, signal.SIG_IGN)
     with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=deaf) as pool:
         try:
-            due = deque(pool.submit(quietly, seed, broken) for seed in range(first, first + count))
+            due = deque(
+                pool.submit(run_quietly, seed, broken) for seed in range(first, first + count)
+            )
             while due:
                 yield due.popleft().result()
         except BaseException:

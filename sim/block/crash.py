@@ -31,7 +31,7 @@ from volume.manager import StoreVolumes
 from volume.tuning import Tuning
 
 MUTANTS = ("early-flush", "early-removal", "no-end", "no-pins")
-WRONG_MAX = 20
+VIOLATIONS_MAX = 20
 SMALL = Tuning(
     batch_blocks=6,
     window=3,
@@ -87,7 +87,7 @@ def check(
     steps: int = 150,
     points: int | None = None,
     broken: frozenset[str] = frozenset(),
-    enough: int = WRONG_MAX,
+    enough: int = VIOLATIONS_MAX,
     progress: Callable[[int, int], None] | None = None,
 ) -> Report:
     """Record a workload and test recovery at its crash points.
@@ -136,30 +136,30 @@ def recover(seed: int, trial: Trial) -> list[str]:
     async def run(env: SimEnv) -> list[str]:
         objects = CrashObjects(trial.world, random.Random(seed))
         volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), SMALL))
-        return await judge(volumes, trial)
+        return await verify(volumes, trial)
 
     return in_virtual_time(run, seed + trial.number)
 
 
-async def judge(volumes: StoreVolumes, trial: Trial) -> list[str]:
+async def verify(volumes: StoreVolumes, trial: Trial) -> list[str]:
     """Check every volume and snapshot, then check the volumes after further writes."""
     wrong = []
     for name, allowed in trial.expected.volumes.items():
-        wrong += await _judge_volume(volumes, name, allowed, long=trial.long)
+        wrong += await _verify_volume(volumes, name, allowed, long=trial.long)
     for key, allowed in trial.expected.snapshots.items():
         content = await _attempt(_read_snapshot(volumes, *key))
         wrong += _violations(f"snapshot {key}", allowed, content)
     return wrong
 
 
-async def _judge_volume(
+async def _verify_volume(
     volumes: StoreVolumes, name: str, allowed: Allowed, *, long: bool
 ) -> list[str]:
     content = await _attempt(_read_volume(volumes, name))
     wrong = _violations(f"volume {name}", allowed, content)
     if wrong or content is None or isinstance(content, str):
         return wrong
-    after = await _attempt(_go_on(volumes, name, long=long))
+    after = await _attempt(_write_and_reattach(volumes, name, long=long))
     if isinstance(after, str) or after is None:
         return [f"volume {name} is unusable after recovery: {after}"]
     content[0] = 7
@@ -171,7 +171,7 @@ async def _judge_volume(
 
 
 def _violations(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
-    wrong = content if isinstance(content, str) else allowed.verdict(content)
+    wrong = content if isinstance(content, str) else allowed.violation(content)
     return [f"{subject} {wrong}"] if wrong else []
 
 
@@ -200,7 +200,7 @@ async def _read_volume(volumes: StoreVolumes, name: str) -> Content:
         disk.abandon()
 
 
-async def _go_on(volumes: StoreVolumes, name: str, *, long: bool) -> Content:
+async def _write_and_reattach(volumes: StoreVolumes, name: str, *, long: bool) -> Content:
     """Write a block, optionally collect garbage, then attach again and read."""
     disk = await volumes.attach(name, "recovery")
     await disk.write(0, block_data(7, 1), durable=True)
@@ -229,11 +229,11 @@ def in_virtual_time(work: Callable[[SimEnv], Coroutine[Any, Any, T]], seed: int)
         for tasks in list(loop.tasks_of.values()):
             for task in list(tasks):
                 task.cancel()
-        loop.run_until_complete(_turn())
+        loop.run_until_complete(_run_iteration())
         return result
     finally:
         loop.close()
 
 
-async def _turn() -> None:
+async def _run_iteration() -> None:
     """Run one loop iteration so that cancelled tasks can finish."""

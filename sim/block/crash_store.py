@@ -80,7 +80,7 @@ class Point(NamedTuple):
     """Crash point: the stored state, the in-flight changes and the expected contents."""
 
     world: World
-    flying: tuple[Change, ...]
+    in_flight: tuple[Change, ...]
     expected: Any
 
     def crashes(self, chance: random.Random) -> list[World]:
@@ -88,7 +88,7 @@ class Point(NamedTuple):
 
         Each state has a subset of the in-flight changes applied in random order.
         """
-        number = len(self.flying)
+        number = len(self.in_flight)
         picks = list(itertools.product((False, True), repeat=number)) if number < 6 else []
         if not picks or len(picks) > SUBSETS_MAX:
             samples = [
@@ -99,7 +99,7 @@ class Point(NamedTuple):
 
     def _landed(self, pick: tuple[bool, ...], chance: random.Random) -> World:
         world = dict(self.world)
-        landed = [change for change, lands in zip(self.flying, pick, strict=True) if lands]
+        landed = [change for change, lands in zip(self.in_flight, pick, strict=True) if lands]
         chance.shuffle(landed)
         for change in landed:
             try:
@@ -143,13 +143,13 @@ class CrashObjects:
         self.points: list[Point] = []
         self._chance = chance
         self._expected = expected
-        self._flying: dict[int, Change] = {}
+        self._in_flight: dict[int, Change] = {}
         self._count = itertools.count()
 
     def point(self) -> None:
         """Record a crash point."""
         if self._expected is not None:
-            flying = tuple(self._flying.values())
+            flying = tuple(self._in_flight.values())
             self.points.append(Point(dict(self.world), flying, self._expected()))
 
     async def _wait(self) -> None:
@@ -163,20 +163,20 @@ class CrashObjects:
                 stored()
             return
         number = next(self._count)
-        self._flying[number] = change
+        self._in_flight[number] = change
         self.point()
         lost = self._chance.random() < UNKNOWN
         try:
             await self._wait()
             if lost and self._chance.random() < 0.5:
-                self._land_late(number, change)
+                self._apply_late(number, change)
                 raise UnknownOutcome(
                     "UnknownOutcome", "it is unknown whether the operation took effect"
                 )
-            self._flying.pop(number)
+            self._in_flight.pop(number)
             change.apply(self.world)
         except asyncio.CancelledError:
-            self._land_late(number, change)
+            self._apply_late(number, change)
             raise
         if stored is not None and not lost:
             stored()
@@ -187,19 +187,19 @@ class CrashObjects:
                 "UnknownOutcome", "it is unknown whether the operation took effect"
             )
 
-    def _land_late(self, number: int, change: Change) -> None:
+    def _apply_late(self, number: int, change: Change) -> None:
         """Apply an abandoned change after a random delay, or never."""
-        if number not in self._flying:
+        if number not in self._in_flight:
             return
         if change.kind == "drop" or self._chance.random() < 0.3:
-            del self._flying[number]
+            del self._in_flight[number]
             return
         wait_s = self._chance.random() * LATE_S
-        asyncio.get_running_loop().call_later(wait_s, self._land, number)
+        asyncio.get_running_loop().call_later(wait_s, self._apply, number)
 
-    def _land(self, number: int) -> None:
+    def _apply(self, number: int) -> None:
         try:
-            self._flying.pop(number).apply(self.world)
+            self._in_flight.pop(number).apply(self.world)
         except (NotFound, PreconditionFailed, Conflict):
             return
         self.point()
@@ -224,9 +224,9 @@ class CrashObjects:
         return sorted(name for name in self.world if name > after)[:limit]
 
     async def drop(self, volume: str) -> None:
-        await self._certain(Change("drop", volume))
+        await self._retry_until_known(Change("drop", volume))
 
-    async def _certain(self, change: Change) -> None:
+    async def _retry_until_known(self, change: Change) -> None:
         """Retry an idempotent change until its outcome is known, ignoring NotFound."""
         while True:
             try:
@@ -284,7 +284,7 @@ class CrashObjects:
         return results
 
     async def remove(self, volume: str, name: str) -> None:
-        await self._certain(Change("remove", volume, name))
+        await self._retry_until_known(Change("remove", volume, name))
 
     async def discard(self, volume: str, names: Sequence[str]) -> None:
         for name in names:

@@ -28,7 +28,7 @@ class Allowed(NamedTuple):
     low: int
     high: int
 
-    def verdict(self, actual: Content | None) -> str | None:
+    def violation(self, actual: Content | None) -> str | None:
         """Return a description of the violation, or None if the content is allowed."""
         if actual is None:
             return "is gone" if self.exists == MUST else None
@@ -82,12 +82,12 @@ class VolumeModel:
         """Record that the whole content is about to be replaced."""
         self.history.append(content)
 
-    def settle(self, actual: Content) -> str | None:
+    def reset_to(self, actual: Content) -> str | None:
         """Reset the history to the content that a new attachment read.
 
         Later writes count as lost. Return a violation message, or None.
         """
-        wrong = self.allowed().verdict(actual)
+        wrong = self.allowed().violation(actual)
         self.history = [actual]
         self.flushed = 0
         return wrong

@@ -94,7 +94,7 @@ class Workload:
         assert self.volumes is not None
         return self.volumes
 
-    async def _again(self, call: Callable[[], Awaitable[object]]) -> None:
+    async def _retry(self, call: Callable[[], Awaitable[object]]) -> None:
         """Retry an operation until its outcome is known. All volume operations are idempotent."""
         while True:
             try:
@@ -125,7 +125,7 @@ class Workload:
 
     async def _create(self, name: str) -> None:
         self._models[name] = VolumeModel(np.zeros(BLOCKS, np.uint64))
-        await self._again(lambda: self._volumes().create(name, BLOCKS * BLOCK_BYTES))
+        await self._retry(lambda: self._volumes().create(name, BLOCKS * BLOCK_BYTES))
         self._models[name].exists = MUST
         self._disks[name] = await self._attach(name, "workload")
 
@@ -183,27 +183,27 @@ class Workload:
         key = (name, f"s{self._number}")
         at = model.issued
         self._snapshots[key] = Allowed(MAY, model.history, at, at)
-        await self._again(lambda: self._volumes().snapshot(*key))
+        await self._retry(lambda: self._volumes().snapshot(*key))
         self._snapshots[key] = Allowed(MUST, model.history, at, at)
 
-    def _of(self, name: str) -> list[tuple[str, str]]:
+    def _snapshots_of(self, name: str) -> list[tuple[str, str]]:
         """Return the volume's snapshots that definitely exist."""
         return [
             k for k, allowed in self._snapshots.items() if k[0] == name and allowed.exists == MUST
         ]
 
     async def _drop(self, name: str) -> None:
-        keys = self._of(name)
+        keys = self._snapshots_of(name)
         if keys:
             await self._drop_snapshot(self._chance.choice(keys))
 
     async def _drop_snapshot(self, key: tuple[str, str]) -> None:
         self._snapshots[key] = self._snapshots[key]._replace(exists=MAY)
-        await self._again(lambda: self._volumes().drop_snapshot(*key))
+        await self._retry(lambda: self._volumes().drop_snapshot(*key))
         self._snapshots[key] = self._snapshots[key]._replace(exists=NOT)
 
     async def _clone(self, name: str) -> None:
-        keys = self._of(name)
+        keys = self._snapshots_of(name)
         if not keys or len(self._disks) >= VOLUMES_MAX:
             return
         key = self._chance.choice(keys)
@@ -211,7 +211,7 @@ class Workload:
         clone = f"c{self._number}"
         source = self._snapshots[key]
         self._models[clone] = VolumeModel(source.history[source.low])
-        await self._again(lambda: self._volumes().clone(clone, *key))
+        await self._retry(lambda: self._volumes().clone(clone, *key))
         self._models[clone].exists = MUST
         self._disks[clone] = await self._attach(clone, "workload")
         await self._compare(clone)
@@ -240,23 +240,26 @@ class Workload:
             for key in keys:
                 await self._drop_snapshot(key)
             return
-        contents = [await self._settle(key, model) for key, model in zip(keys, models, strict=True)]
-        self._judge_cut(pair, contents, self.flush_log[began:])
+        contents = [
+            await self._fix_snapshot_content(key, model)
+            for key, model in zip(keys, models, strict=True)
+        ]
+        self._check_cut(pair, contents, self.flush_log[began:])
 
-    async def _settle(self, key: tuple[str, str], model: VolumeModel) -> Content:
+    async def _fix_snapshot_content(self, key: tuple[str, str], model: VolumeModel) -> Content:
         """Read a snapshot for the first time and fix that as its expected content."""
         view = await self._volumes().view(key[0], snapshot_id=key[1])
         content = await self._content(view)
         await view.close()
         allowed = self._snapshots[key]._replace(high=model.issued)
-        wrong = "is torn" if content is None else allowed.verdict(content)
+        wrong = "is torn" if content is None else allowed.violation(content)
         if wrong or content is None:
             self.wrong.append(f"snapshot {key} {wrong}")
             content = model.content
         self._snapshots[key] = Allowed(MUST, [content], 0, 0)
         return content
 
-    def _judge_cut(
+    def _check_cut(
         self,
         pair: tuple[str, ...],
         contents: list[Content],
@@ -284,21 +287,21 @@ class Workload:
         Unflushed writes of the old attachment may be lost.
         """
         old, model = self._disks[name], self._models[name]
-        rival = asyncio.get_running_loop().create_task(self._rival(name))
+        rival = asyncio.get_running_loop().create_task(self._write_as_old_owner(name))
         disk = await self._attach(name, "another")
         await rival
         await self._adopt(name, disk, model)
-        if await self._lingers(old):
+        if await self._stale_write_succeeds(old):
             self.wrong.append(f"a superseded attachment of {name} flushed successfully")
 
     async def _adopt(self, name: str, disk: LogDisk, model: VolumeModel) -> None:
         self._disks[name] = disk
         content = await self._content(disk)
-        wrong = "is torn" if content is None else model.settle(content)
+        wrong = "is torn" if content is None else model.reset_to(content)
         if wrong:
             self.wrong.append(f"after a take-over, volume {name} {wrong}")
 
-    async def _rival(self, name: str) -> None:
+    async def _write_as_old_owner(self, name: str) -> None:
         """Keep writing through the old attachment during a takeover."""
         try:
             for _ in range(self._chance.randrange(6)):
@@ -309,7 +312,7 @@ class Workload:
             return
 
     @staticmethod
-    async def _lingers(disk: LogDisk) -> bool:
+    async def _stale_write_succeeds(disk: LogDisk) -> bool:
         """Write through a superseded attachment and return True if a flush succeeds."""
         try:
             data = block_data(1 << 40, 1)
@@ -321,7 +324,7 @@ class Workload:
         return True
 
     async def _revert(self, name: str) -> None:
-        keys = self._of(name)
+        keys = self._snapshots_of(name)
         if not keys:
             return
         key = self._chance.choice(keys)
@@ -329,7 +332,7 @@ class Workload:
         model, snapshot = self._models[name], self._snapshots[key]
         model.flushed = model.issued
         model.replaced(snapshot.history[snapshot.low])
-        await self._again(lambda: self._volumes().revert(*key))
+        await self._retry(lambda: self._volumes().revert(*key))
         model.flushed = model.issued
         self._disks[name] = await self._attach(name, "workload")
         await self._compare(name)
@@ -337,26 +340,26 @@ class Workload:
     async def _flatten(self, name: str) -> None:
         await self._disks.pop(name).close()
         self._models[name].flushed = self._models[name].issued
-        await self._again(lambda: self._volumes().flatten(name))
+        await self._retry(lambda: self._volumes().flatten(name))
         self._disks[name] = await self._attach(name, "workload")
         await self._compare(name)
 
     async def _collect(self, name: str) -> None:
         await self._disks.pop(name).close()
         self._models[name].flushed = self._models[name].issued
-        await self._again(lambda: self._volumes().collect(name))
+        await self._retry(lambda: self._volumes().collect(name))
         self._disks[name] = await self._attach(name, "workload")
         await self._compare(name)
 
     async def _delete(self, name: str) -> None:
         if len(self._disks) < 3:
             return
-        for key in self._of(name):
+        for key in self._snapshots_of(name):
             await self._drop_snapshot(key)
         disk = self._disks.pop(name)
         self._models[name].exists = MAY
         try:
-            await self._again(lambda: self._volumes().delete(name))
+            await self._retry(lambda: self._volumes().delete(name))
         except Conflict as error:
             self.wrong.append(f"volume {name} cannot be deleted: {error}")
         self._models[name].exists = NOT

@@ -20,7 +20,7 @@ import msgspec
 
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import CODEC, install
-from cli.cluster.node import repair_now, store_welcome
+from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
 from core.errors import Refused, Unavailable
 from core.real import RealEnv
@@ -50,7 +50,7 @@ class Health(msgspec.Struct, frozen=True):
     differing: int  # (partition, device) pairs with registers that differ from a peer's.
 
     @property
-    def whole(self) -> bool:
+    def fully_replicated(self) -> bool:
         """True if all data is fully replicated and correctly placed."""
         return not self.lacking and self.orphans_only
 
@@ -160,7 +160,7 @@ class LiveCluster:
             cluster_listen=node.cluster_listen,
         )
         pem = primary.authority_pem(first.identity)
-        store_welcome(installation, config, pem, welcome)
+        store_join_response(installation, config, pem, welcome)
 
     def _draft(self, staged: Draft) -> Draft:
         """Return a draft with three replicas and the erasure policies that fit the nodes."""
@@ -202,7 +202,7 @@ class LiveCluster:
         self.network.heal()
         for node in self.nodes:
             self.network.plug(node.number)
-            node.cure()
+            node.clear_faults()
             node.resume()
         self.start_nodes([node for node in self.nodes if not node.up])
 
@@ -260,7 +260,7 @@ class LiveCluster:
     async def repair_now(self) -> None:
         """Start a repair pass on every node."""
         first = self.nodes[0].installation
-        await repair_now(first, primary.roster_of(first))
+        await repair_now(first, primary.membership_of(first))
 
     async def wait_serving(self, timeout_s: float = 60.0) -> None:
         """Wait until every device responds. Raises Unavailable on timeout."""

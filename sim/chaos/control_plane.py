@@ -14,7 +14,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 
-from apid.check.compare import opened
+from apid.check.compare import open_facts_database
 from apid.check.facts import COLUMNS, JOB
 from apid.check.gather import Values, rows_of
 from blockd.backup.swift_target import ACCOUNT
@@ -28,7 +28,7 @@ from sim.plane import rules
 from sim.plane.judge import SEEN, THERE
 from sim.plane.ledger import Ledger
 from sim.plane.site import token_for
-from sim.plane.stage import ORDER, furnish
+from sim.plane.stage import ORDER, create_initial_resources
 from sim.plane.users import Caller, User
 
 READ = {
@@ -41,33 +41,33 @@ READ = {
 PROJECTS = ("demo", "other")
 LOOK_S = 1.0
 REST_S = 300.0  # Operations that take longer than this count as stuck.
-STEPS_AT_ONCE = 10
+STEPS_PER_BATCH = 10
 
 
 class EventLog:
     """Event log that reports timestamped lines to a callback."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
-        self.wrong: list[str] = []
-        self._say = say
+        self.violations: list[str] = []
+        self._print = say
 
     def note(self, *parts: object) -> None:
-        self.remember(" ".join(map(str, parts)))
+        self.log_detail(" ".join(map(str, parts)))
 
-    def remember(self, line: str) -> None:
-        self._say(f"{time.strftime('%H:%M:%S')} {line}")
+    def log_detail(self, line: str) -> None:
+        self._print(f"{time.strftime('%H:%M:%S')} {line}")
 
 
 class LiveCloudUnderTest:
     """Running cloud as seen by the test users. `doors` lists its API endpoints."""
 
     def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
-        self._installation, self._doors = installation, doors
+        self._installation, self._endpoints = installation, doors
         self.world = world
         self._env = RealEnv()
 
     def pick_endpoint(self, rng: random.Random) -> str:
-        return rng.choice(self._doors)
+        return rng.choice(self._endpoints)
 
     def token(self, project: str) -> str:
         return token_for(project, self._installation, self._env)
@@ -101,7 +101,7 @@ class LiveCloudUnderTest:
             yield disk_write
 
 
-class LiveJudge:
+class LiveChecker:
     """Checker that runs the simulator's invariant queries on the live database."""
 
     def __init__(self, database: Database, ledger: Ledger) -> None:
@@ -111,12 +111,12 @@ class LiveJudge:
     def record_deleted(self, name: str) -> None:
         self._gone.add(name)
 
-    async def glance(self) -> list[str]:
+    async def check_invariants(self) -> list[str]:
         return await self.check(rules.ALWAYS)
 
     async def check(self, queries: Mapping[str, str]) -> list[str]:
         """Run the invariant queries and return each violation as `rule: detail`."""
-        with closing(await self._look()) as db:
+        with closing(await self._observe()) as db:
             return [
                 f"{name}: {detail}"
                 for name, query in queries.items()
@@ -125,43 +125,43 @@ class LiveJudge:
 
     async def rows(self, query: str) -> list[Values]:
         """Return the rows of a query on the current state."""
-        with closing(await self._look()) as db:
+        with closing(await self._observe()) as db:
             return db.execute(query).fetchall()
 
-    async def _look(self) -> sqlite3.Connection:
+    async def _observe(self) -> sqlite3.Connection:
         """Copy the current tables and the results reported to users into SQLite."""
         ledger = self._ledger
         facts: dict[str, list[Values]] = {
             "gone": [(name,) for name in self._gone],
             "made": [
-                (kind, name, ledger.may_go(name))
-                for kind, names in ledger.made.items()
+                (kind, name, ledger.may_be_deleted(name))
+                for kind, names in ledger.created.items()
                 for name in names
             ],
         }
         async with self._database.read() as db:
             for table, columns in READ.items():
                 facts[table] = await rows_of(db, table, columns)
-        state_db = opened(facts, READ, SEEN, rules.VIEWS)
+        state_db = open_facts_database(facts, READ, SEEN, rules.VIEWS)
         state_db.execute(f"INSERT INTO seen.there {THERE}")
         return state_db
 
 
-class LiveStage:
+class LiveDriver:
     """Workload driver for one running cloud, from initial setup to final cleanup."""
 
     def __init__(self, cloud: LiveCloudUnderTest, database: Database, seed: int) -> None:
-        self.place, self.ledger = cloud, Ledger()
-        self.judge = LiveJudge(database, self.ledger)
+        self.initial, self.ledger = cloud, Ledger()
+        self.checker = LiveChecker(database, self.ledger)
         self._random = random.Random(seed)
 
     def _caller(self, kind: type[Caller], project: str) -> Caller:
         caller_random = random.Random(self._random.getrandbits(64))
-        return kind(self.place, self.ledger, self.judge, project, caller_random)
+        return kind(self.initial, self.ledger, self.checker, project, caller_random)
 
-    async def furnish(self) -> None:
+    async def create_initial_resources(self) -> None:
         """Create the resources that users start with."""
-        await furnish(self._caller(Caller, "admin"), PROJECTS)
+        await create_initial_resources(self._caller(Caller, "admin"), PROJECTS)
 
     async def work(self, users: int, seconds: float) -> None:
         """Run `users` concurrent random workloads for `seconds`."""
@@ -170,12 +170,12 @@ class LiveStage:
         async def days(user: Caller) -> None:
             assert isinstance(user, User)
             while time.monotonic() < until:
-                await user.work(STEPS_AT_ONCE)
+                await user.work(STEPS_PER_BATCH)
 
         callers = [self._caller(User, PROJECTS[at % len(PROJECTS)]) for at in range(users)]
         await asyncio.gather(*map(days, callers))
 
-    async def rest(self) -> tuple[float, list[str]]:
+    async def wait_until_idle(self) -> tuple[float, list[str]]:
         """Wait for all operations to finish.
 
         Returns:
@@ -183,11 +183,11 @@ class LiveStage:
         """
         began = time.monotonic()
         while True:
-            stuck = await self.judge.check(AT_REST)
+            stuck = await self.checker.check(AT_REST)
             took_s = time.monotonic() - began
             if not stuck or took_s > REST_S:
                 return took_s, stuck
-            self.place.world.note("operations still in progress:", *stuck)
+            self.initial.world.note("operations still in progress:", *stuck)
             await asyncio.sleep(LOOK_S)
 
     async def clear(self) -> list[str]:
@@ -198,12 +198,12 @@ class LiveStage:
         admin = self._caller(Caller, "admin")
         for _ in range(2):
             for kind in ORDER:
-                resource_rows = await self.judge.rows(rules.TO_DELETE[kind])
+                resource_rows = await self.checker.rows(rules.TO_DELETE[kind])
                 for (name,) in resource_rows:
                     await admin.remove(kind, str(name))
                 if resource_rows:
-                    await self.rest()
-        return await self.judge.check(NOTHING_LEFT) + await self.place.left()
+                    await self.wait_until_idle()
+        return await self.checker.check(NOTHING_LEFT) + await self.initial.left()
 
 
 def _rules(queries: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:

@@ -35,7 +35,7 @@ QUIET_S = 0.5
 FSCK_S = 600.0
 STEADY = 3  # Consecutive health polls without a change.
 AFTER_S = 5.0  # Load time after healing that still counts towards the fault's error window.
-Say = Callable[[str], None]
+Progress = Callable[[str], None]
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -76,10 +76,10 @@ class Result(msgspec.Struct):
 class Check:
     """One durability test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, options: Options, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, say: Progress) -> None:
         self.cluster = cluster
-        self.wanted = options
-        self.say = say
+        self.options = options
+        self.progress = say
         self.results: list[Result] = []
         self._rng = random.Random(options.seed)
         self._load: Load | None = None
@@ -94,7 +94,7 @@ class Check:
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
         await create_buckets(endpoints[0], coded=self._coded_policy())
-        options = self.wanted
+        options = self.options
         self._load = Load(
             endpoints,
             writers=options.writers,
@@ -102,67 +102,67 @@ class Check:
             rate=options.rate,
             seed=options.seed,
         )
-        self.say(f"writing {options.objects} objects")
+        self.progress(f"writing {options.objects} objects")
         await self._load.fill()
         running = asyncio.create_task(self._load.run())
         try:
-            await self._one(FaultInjector("none", "no trouble", lambda *_: None))
+            await self._inject_fault(FaultInjector("none", "no trouble", lambda *_: None))
             for trouble in troubles:
-                await self._one(trouble)
+                await self._inject_fault(trouble)
                 if running.done():
                     running.result()
             await self._audit_all()
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
-            self._load.doors.close()
+            self._load.endpoints.close()
         return self.results
 
     def _coded_policy(self) -> str:
         return "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
 
-    async def _one(self, trouble: FaultInjector) -> None:
+    async def _inject_fault(self, trouble: FaultInjector) -> None:
         load = self._load
         assert load is not None
         result = Result(trouble.title)
         self.results.append(result)
         history, contenders = self._contend()
         load.new_tally()
-        load.wrong.clear()
-        load.trouble_begins()
+        load.violations.clear()
+        load.fault_started()
         load.go()
         loop = asyncio.get_running_loop()
         try:
             began = loop.time()
             await asyncio.to_thread(trouble.begin, self.cluster, self._rng)
-            await asyncio.sleep(max(0.0, self.wanted.hold_s - (loop.time() - began)))
+            await asyncio.sleep(max(0.0, self.options.hold_s - (loop.time() - began)))
             healed = loop.time()
             await asyncio.to_thread(self.cluster.heal)
             if trouble.after is not None:
                 await asyncio.to_thread(trouble.after, self.cluster)
             await asyncio.sleep(AFTER_S)
-            load.trouble_ends()
+            load.fault_ended()
             tally = load.new_tally()
             result.whole_after_s = await self._wait_replicated(load, healed)
         except RingstackError as error:
             result.failures.append(error.message)
             tally = load.new_tally()
             await asyncio.to_thread(self.cluster.heal)
-            load.trouble_ends()
+            load.fault_ended()
         await stop(contenders)
         await load.pause()
         if not result.failures:
             result.failures += await asyncio.to_thread(fsck, self.cluster)
-        result.audited = await load.audit(min(self.wanted.audit, self.wanted.objects))
-        self._judge(result, trouble, tally, history)
-        self.say(line_of(result))
+        result.audited = await load.audit(min(self.options.audit, self.options.objects))
+        self._verify(result, trouble, tally, history)
+        self.progress(line_of(result))
 
     def _contend(self) -> tuple[History, list[asyncio.Task[None]]]:
         """Start clients that contend for the same object names, new for each fault."""
         history, last_etags = History(), dict[str, str | None]()
         self._phase += 1
         tasks = []
-        for number in range(self.wanted.contenders):
+        for number in range(self.options.contenders):
             node = self.cluster.nodes[number % len(self.cluster.nodes)]
             client = LiveClient(
                 history,
@@ -170,7 +170,7 @@ class Check:
                 number,
                 last_etags,
                 keys=20,
-                seed=self.wanted.seed,
+                seed=self.options.seed,
                 prefix=f"{self._phase}-",
                 pause_s=0.1,
             )
@@ -193,7 +193,7 @@ class Check:
             await asyncio.sleep(QUIET_S)
             health = await self.cluster.health()
             took_s = loop.time() - since
-            if health.whole:
+            if health.fully_replicated:
                 load.go()
                 return took_s
             steady, steady_s = (steady + 1, steady_s) if health == last else (0, took_s)
@@ -204,11 +204,11 @@ class Check:
                     load.go()
                     return steady_s
             load.go()
-            if took_s > self.wanted.whole_s:
-                self.say(f"  not fully replicated after {took_s:.0f} s: {describe(health)}")
+            if took_s > self.options.whole_s:
+                self.progress(f"  not fully replicated after {took_s:.0f} s: {describe(health)}")
                 return None
 
-    def _judge(
+    def _verify(
         self, result: Result, trouble: FaultInjector, tally: PhaseStats, history: History
     ) -> None:
         load = self._load
@@ -225,11 +225,11 @@ class Check:
             result.history = "undecided"
         elif not verdict.valid:
             result.failures.append(f"history: {verdict.key} cannot linearize {verdict.operation}")
-        result.failures += load.wrong[:5]
-        if load.wrong[5:]:
-            result.failures.append(f"and {len(load.wrong) - 5} more")
+        result.failures += load.violations[:5]
+        if load.violations[5:]:
+            result.failures.append(f"and {len(load.violations) - 5} more")
         longest_s = max(tally.longest_read_s, tally.longest_write_s)
-        if trouble.bounded and longest_s > self.wanted.window_s:
+        if trouble.bounded and longest_s > self.options.window_s:
             result.failures.append(f"an operation took {longest_s:.1f} s")
         if tally.given_up:
             result.failures.append(f"{tally.given_up} operations were abandoned")
@@ -243,10 +243,12 @@ class Check:
         result = Result("all objects at the end")
         self.results.append(result)
         await load.pause()
-        load.wrong.clear()
+        load.violations.clear()
         result.audited = await load.audit()
-        result.failures = load.wrong[:10] + await asyncio.to_thread(fsck, self.cluster, deep=True)
-        self.say(line_of(result))
+        result.failures = load.violations[:10] + await asyncio.to_thread(
+            fsck, self.cluster, deep=True
+        )
+        self.progress(line_of(result))
 
 
 def fsck(cluster: LiveCluster, *, deep: bool = False) -> list[str]:

@@ -178,7 +178,7 @@ def lose_everything(cluster: LiveCluster, rng: random.Random) -> None:
         node.kill()
 
 
-TROUBLES = (
+FAULTS = (
     FaultInjector("kill", "kill -9 of a node", kill),
     FaultInjector("kill", "loss of a whole zone", lose_zone),
     FaultInjector("pause", "a node hangs", pause),
@@ -195,4 +195,4 @@ TROUBLES = (
     FaultInjector("ring", "weights change", change_weights),
     FaultInjector("kill-all", "everything killed at once", lose_everything, bounded=False),
 )
-KINDS = tuple(dict.fromkeys(trouble.kind for trouble in TROUBLES))
+KINDS = tuple(dict.fromkeys(trouble.kind for trouble in FAULTS))

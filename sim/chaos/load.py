@@ -12,7 +12,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from bench.client import Answer, Failed, S3Client
+from bench.client import Failed, Response, S3Client
 from sim import ledger
 from sim.chaos.workload import Endpoints
 from sim.ledger import ABSENT, Entry
@@ -25,7 +25,7 @@ GIVE_UP_S = 60.0
 OPEN_S = 30.0  # Unacknowledged writes cannot take effect later than this after a fault ends.
 BUCKETS = ("durable", "coded")
 
-Send = Callable[[S3Client], Awaitable[Answer]]
+Send = Callable[[S3Client], Awaitable[Response]]
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class PhaseStats:
         return 1000 * ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else 0
 
 
-class Doors:
+class EndpointPool:
     """Object endpoints of all nodes. A failed endpoint is avoided for a while."""
 
     def __init__(self, endpoints: Sequence[Endpoints]) -> None:
@@ -90,11 +90,11 @@ class Load:
     def __init__(
         self, endpoints: Sequence[Endpoints], *, writers: int, names: int, rate: float, seed: int
     ) -> None:
-        self.doors = Doors(endpoints)
-        self.wrong: list[str] = []
+        self.endpoints = EndpointPool(endpoints)
+        self.violations: list[str] = []
         self.tally = PhaseStats()
         self.read_only = False
-        self._in_trouble = False
+        self._in_fault = False
         self._running = asyncio.Event()
         self._busy = 0
         self._idle = asyncio.Event()
@@ -138,21 +138,21 @@ class Load:
         if not self._busy:
             self._idle.set()
 
-    def trouble_begins(self) -> None:
+    def fault_started(self) -> None:
         """Record a fault's start. Unacknowledged writes may now stay pending indefinitely."""
-        self._in_trouble = True
+        self._in_fault = True
 
-    def trouble_ends(self) -> None:
+    def fault_ended(self) -> None:
         """Record a fault's end, which sets a deadline for all pending writes."""
-        self._in_trouble = False
+        self._in_fault = False
         until = self.open_until(asyncio.get_running_loop().time())
         for writer in self.writers:
             for entry in writer.entries.values():
-                entry.trouble_ends(until)
+                entry.fault_ended(until)
 
     def open_until(self, now: float) -> float:
         """Return the time after which a write that is unacknowledged now cannot apply."""
-        return float("inf") if self._in_trouble else now + OPEN_S
+        return float("inf") if self._in_fault else now + OPEN_S
 
     async def run(self) -> None:
         """Run all writers until cancelled."""
@@ -228,9 +228,9 @@ class Writer:
 
     # -- Operations -------------------------------------------------------------------------------
 
-    async def _until_answered(
+    async def _retry_until_response(
         self, send: Send, size: int, unanswered: Callable[[float], None] | None
-    ) -> Answer | None:
+    ) -> Response | None:
         """Try endpoints in turn until one responds, or return None after `GIVE_UP_S`.
 
         `unanswered` is called for each attempt with an unknown outcome.
@@ -238,11 +238,11 @@ class Writer:
         load, loop = self._load, asyncio.get_running_loop()
         deadline = loop.time() + GIVE_UP_S
         while loop.time() < deadline:
-            number = load.doors.choose(self._rng, loop.time())
+            number = load.endpoints.choose(self._rng, loop.time())
             began = loop.time()
             try:
                 async with asyncio.timeout(ATTEMPT_S + size / ATTEMPT_BYTES_S):
-                    response = await send(load.doors.client(number))
+                    response = await send(load.endpoints.client(number))
                 if response.status < 500:
                     load.tally.bytes_written += size
                     return response
@@ -251,7 +251,7 @@ class Writer:
             if unanswered is not None:
                 unanswered(load.open_until(loop.time()))
             load.tally.attempts_failed += 1
-            load.doors.failed(number, loop.time())
+            load.endpoints.failed(number, loop.time())
             if loop.time() - began < 0.05:
                 await asyncio.sleep(0.05)
         load.tally.given_up += 1
@@ -262,10 +262,10 @@ class Writer:
         entry = self.entries[key]
         version = entry.next_version()
         body = ledger.content(name, version)
-        response = await self._until_answered(
+        response = await self._retry_until_response(
             lambda client: client.put(bucket, name, body),
             len(body),
-            lambda until: entry.unanswered(version, until),
+            lambda until: entry.unacknowledged(version, until),
         )
         if response is not None:
             self._expect(response, (200,), f"PUT {bucket}/{name}")
@@ -274,10 +274,10 @@ class Writer:
     async def _delete(self, key: tuple[str, str]) -> None:
         bucket, name = key
         entry = self.entries[key]
-        response = await self._until_answered(
+        response = await self._retry_until_response(
             lambda client: client.delete(bucket, name),
             0,
-            lambda until: entry.unanswered(ABSENT, until),
+            lambda until: entry.unacknowledged(ABSENT, until),
         )
         if response is not None:
             self._expect(response, (204,), f"DELETE {bucket}/{name}")
@@ -288,20 +288,24 @@ class Writer:
         entry = self.entries[key]
         began = asyncio.get_running_loop().time()
         possible = entry.possible()
-        response = await self._until_answered(lambda client: client.get(bucket, name), 0, None)
+        response = await self._retry_until_response(
+            lambda client: client.get(bucket, name), 0, None
+        )
         if response is None:
             return
         self._expect(response, (200, 404), f"GET {bucket}/{name}")
         version = ABSENT if response.status == 404 else ledger.version_of(name, response.body)
         if version is None:
-            self._load.wrong.append(f"{bucket}/{name}: wrong bytes ({len(response.body)})")
+            self._load.violations.append(f"{bucket}/{name}: wrong bytes ({len(response.body)})")
         elif version not in possible:
             problem = "is missing" if version == ABSENT else f"is version {version}"
             if version != ABSENT and possible == {ABSENT}:
                 problem += ", which was deleted"
-            self._load.wrong.append(f"{bucket}/{name}: {problem}; possible are {sorted(possible)}")
+            self._load.violations.append(
+                f"{bucket}/{name}: {problem}; possible are {sorted(possible)}"
+            )
         else:
-            entry.saw(version, began)
+            entry.observe(version, began)
 
     async def _list(self, key: tuple[str, str]) -> None:
         """Check that a listing page includes all existing objects and no deleted ones."""
@@ -311,22 +315,22 @@ class Writer:
             for (entry_bucket, object_name), entry in self.entries.items()
             if entry_bucket == bucket
         }
-        response = await self._until_answered(
+        response = await self._retry_until_response(
             lambda client: client.page(bucket, prefix=self._prefix, after=name, limit=100), 0, None
         )
         if response is None:
             return
         self._expect(response, (200,), f"listing of {bucket}/{self._prefix}")
-        listed = [line.name for line in self._load.doors.client(0).names_in(response)]
+        listed = [line.name for line in self._load.endpoints.client(0).names_in(response)]
         last = listed[-1] if len(listed) == 100 else "\U0010ffff"
         for object_name, possible in states.items():
             if not name < object_name <= last:
                 continue
             if possible == {ABSENT} and object_name in listed:
-                self._load.wrong.append(f"{bucket}/{object_name} is listed, but was deleted")
+                self._load.violations.append(f"{bucket}/{object_name} is listed, but was deleted")
             elif ABSENT not in possible and object_name not in listed:
-                self._load.wrong.append(f"{bucket}/{object_name} exists but is not listed")
+                self._load.violations.append(f"{bucket}/{object_name} exists but is not listed")
 
-    def _expect(self, response: Answer, statuses: tuple[int, ...], description: str) -> None:
+    def _expect(self, response: Response, statuses: tuple[int, ...], description: str) -> None:
         if response.status not in statuses:
-            self._load.wrong.append(f"{description}: unexpected status {response.status}")
+            self._load.violations.append(f"{description}: unexpected status {response.status}")

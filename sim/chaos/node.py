@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.locate_data_dir import meaning
+from cli.locate_data_dir import environment_for
 from core.errors import Unavailable
 from core.fault_injection import FAULTS_FILE, FaultConfig, FaultyDisk
 from core.installation import Installation
@@ -39,7 +39,7 @@ class LiveNode:
         self.address = network.address(number)
         self.installation = Installation(data)
         self._faults = data.with_suffix(".faults")
-        self._wanted = FaultConfig()
+        self._options = FaultConfig()
         self._starting: subprocess.Popen[str] | None = None
 
     @property
@@ -121,7 +121,11 @@ class LiveNode:
         command = [sys.executable, "-m", "cli.main", *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
-            env={**os.environ, **meaning(self.installation.data), FAULTS_FILE: str(self._faults)},
+            env={
+                **os.environ,
+                **environment_for(self.installation.data),
+                FAULTS_FILE: str(self._faults),
+            },
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -210,25 +214,25 @@ class LiveNode:
 
     def set_clock(self, skew_s: float) -> None:
         """Skew the wall clock of all daemons by `skew_s` seconds."""
-        self._wanted = FaultConfig(skew_s, self._wanted.disks)
+        self._options = FaultConfig(skew_s, self._options.disks)
         self._write_faults()
 
     def set_disk(self, device: Device, fault: FaultyDisk) -> None:
         """Make a device slow, full or broken."""
-        disks = {**self._wanted.disks, f"{device.path}/": fault, device.path: fault}
-        self._wanted = FaultConfig(self._wanted.clock_skew_s, disks)
+        disks = {**self._options.disks, f"{device.path}/": fault, device.path: fault}
+        self._options = FaultConfig(self._options.clock_skew_s, disks)
         self._write_faults()
 
-    def cure(self) -> None:
+    def clear_faults(self) -> None:
         """Clear all clock and disk faults."""
-        self._wanted = FaultConfig()
+        self._options = FaultConfig()
         self._write_faults()
 
     def _write_faults(self) -> None:
         import msgspec
 
         temporary = self._faults.with_suffix(".new")
-        temporary.write_bytes(msgspec.json.encode(self._wanted))
+        temporary.write_bytes(msgspec.json.encode(self._options))
         temporary.replace(self._faults)
 
     def wipe(self, device: Device) -> None:
@@ -243,7 +247,7 @@ class LiveNode:
         """Return the log segment files of all of the node's devices."""
         return [path for device in self.devices() for path in Path(device.path).glob("log/*.seg")]
 
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """Return the last line of each log file."""
         lines = []
         for path in sorted(self.installation.logs.glob("*.log")):

@@ -34,7 +34,7 @@ MOVED_MAX = 1.02  # Multiple of the planned bytes.
 ETA_MAX = 0.2  # Fraction of the total duration.
 P99_MAX = 3.0  # Multiple of the baseline p99 latency.
 P99_FLOOR_MS = 50.0  # A p99 latency below this is always acceptable.
-Say = Callable[[str], None]
+Progress = Callable[[str], None]
 
 
 class Figures(msgspec.Struct):
@@ -74,10 +74,10 @@ Disturb = Callable[[Figures, RebalanceMonitor], Awaitable[None]]
 class Rebalance:
     """One rebalance test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, options: Options, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, say: Progress) -> None:
         self.cluster = cluster
-        self.wanted = options
-        self.say = say
+        self.options = options
+        self.progress = say
         self.results: list[Figures] = []
         self._rng = random.Random(options.seed)
         # Bytes copied by noded processes that have exited.
@@ -94,7 +94,7 @@ class Rebalance:
         endpoints = [node.endpoints() for node in self.cluster.nodes]
         coded = "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
         await create_buckets(endpoints[0], coded=coded)
-        options = self.wanted
+        options = self.options
         load = self._load = Load(
             endpoints,
             writers=options.writers,
@@ -102,47 +102,47 @@ class Rebalance:
             rate=options.rate,
             seed=options.seed,
         )
-        self.say(f"writing {options.objects} objects")
+        self.progress(f"writing {options.objects} objects")
         await load.fill()
         running = asyncio.create_task(load.run())
         try:
-            await self._whole()
+            await self._wait_replicated()
             load.read_only = True
-            quiet = await self._quiet(load)
+            quiet = await self._measure_baseline(load)
             await self._join(load, quiet, joiners)
-            await self._whole()
+            await self._wait_replicated()
             load.read_only = False
-            quiet = await self._quiet(load)
+            quiet = await self._measure_baseline(load)
             await self._leave(load, quiet)
             await load.pause()
             await self._audit(load)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
-            load.doors.close()
+            load.endpoints.close()
         return self.results
 
-    async def _whole(self) -> None:
+    async def _wait_replicated(self) -> None:
         """Wait until repair is finished, so that its traffic does not count as movement."""
         load = self._load
         assert load is not None
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.wanted.whole_s
+        deadline = loop.time() + self.options.whole_s
         while True:
             await load.pause()
             await self.cluster.repair_now()
             await asyncio.sleep(2.0)
             health = await self.cluster.health()
-            if health.whole:
+            if health.fully_replicated:
                 return
             if loop.time() > deadline:
                 raise Unavailable("NotWhole", "the cluster did not reach full replication")
 
-    async def _quiet(self, load: Load) -> PhaseStats:
+    async def _measure_baseline(self, load: Load) -> PhaseStats:
         """Measure the load without a rebalance, as a baseline."""
         load.new_tally()
         load.go()
-        await asyncio.sleep(self.wanted.hold_s)
+        await asyncio.sleep(self.options.hold_s)
         return load.new_tally()
 
     async def _join(self, load: Load, quiet: PhaseStats, joiners: int) -> None:
@@ -187,13 +187,13 @@ class Rebalance:
         figures.written_bytes = tally.bytes_written * 3
         if foretold is not None and disturb is None:
             figures.eta_error = round(abs(foretold - loop.time()) / (loop.time() - began), 3)
-        self._judge(figures, tally, quiet)
-        self.say(line_of(figures))
+        self._verify(figures, tally, quiet)
+        self.progress(line_of(figures))
 
     async def _watch(self, figures: Figures, disturb: Disturb | None) -> float | None:
         """Wait until all data has moved and return the finish time predicted at 10%."""
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.wanted.whole_s * 3
+        deadline = loop.time() + self.options.whole_s * 3
         foretold: float | None = None
         with self.cluster.links() as cluster:
             watch = RebalanceMonitor(RingStore(self.cluster.nodes[0].installation.ring), cluster)
@@ -246,7 +246,7 @@ class Rebalance:
     def _ring(self, *arguments: str) -> None:
         self.cluster.nodes[0].command("ring", *arguments)
 
-    def _judge(self, figures: Figures, tally: PhaseStats, quiet: PhaseStats) -> None:
+    def _verify(self, figures: Figures, tally: PhaseStats, quiet: PhaseStats) -> None:
         load = self._load
         assert load is not None
         figures.operations = tally.operations
@@ -264,14 +264,14 @@ class Rebalance:
             say(f"the 99th percentile went from {figures.p99_quiet_ms} to {figures.p99_ms} ms")
         if (figures.paused_bytes or 0) > PAUSED_MAX * figures.planned_bytes:
             say(f"{figures.paused_bytes} bytes moved while it was paused")
-        figures.failures += load.wrong[:5]
+        figures.failures += load.violations[:5]
 
     async def _audit(self, load: Load) -> None:
-        load.wrong.clear()
+        load.violations.clear()
         count = await load.audit()
-        self.say(f"{count} objects read back, {len(load.wrong)} wrong")
-        if load.wrong:
-            self.results[-1].failures += load.wrong[:5]
+        self.progress(f"{count} objects read back, {len(load.violations)} wrong")
+        if load.violations:
+            self.results[-1].failures += load.violations[:5]
 
 
 def repair_bytes(node: LiveNode) -> int:

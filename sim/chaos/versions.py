@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from lxml import etree
 
-from bench.client import XML_NAMESPACE, Answer, Failed, S3Client, SwiftClient
+from bench.client import XML_NAMESPACE, Failed, Response, S3Client, SwiftClient
 from sim import history as h
 from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation
@@ -42,7 +42,7 @@ class Row(NamedTuple):
 class LiveVersionClient:
     """Versioning test client with an S3 and a Swift connection.
 
-    `wrong` collects violations. `ids` maps (name, ETag) to a version ID and is shared by all
+    `violations` lists invalid responses. `ids` maps (name, ETag) to a version ID and is shared by all
     clients.
     """
 
@@ -61,7 +61,7 @@ class LiveVersionClient:
         self._random = random.Random(f"{seed}/versions/{number}")
         self._ids = ids
         self._count = 0
-        self.wrong: list[str] = []
+        self.violations: list[str] = []
 
     async def run(self, until: float) -> None:
         """Perform operations until the event loop's time reaches `until`."""
@@ -90,19 +90,19 @@ class LiveVersionClient:
             return
         self._note(operation, response, loop.time())
 
-    async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Answer:
+    async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Response:
         kind, key = operation.kind, operation.key
         client = s3 if self._random.random() < 0.5 else swift
         if kind == h.GET:
             return await client.get(CONTAINER, key)
         if kind == LIST:
-            return await s3.ask("GET", CONTAINER, query={"versions": "", "prefix": key})
+            return await s3.request("GET", CONTAINER, query={"versions": "", "prefix": key})
         if kind == h.DELETE:
             return await s3.delete(CONTAINER, key)
         if kind == TAKE:
             operation.expected = self._random.choice(self._known(key))
             version = {"versionId": self._ids[key, operation.expected]}
-            return await s3.ask("DELETE", CONTAINER, key, query=version)
+            return await s3.request("DELETE", CONTAINER, key, query=version)
         body = self._body()
         operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
         if self._random.randrange(LOCKED_EVERY):
@@ -119,7 +119,7 @@ class LiveVersionClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, response: Answer, now: float) -> None:
+    def _note(self, operation: Operation, response: Response, now: float) -> None:
         """Record a response as the operation's outcome in the history."""
         kind, status = operation.kind, response.status
         if status >= 500:
@@ -127,7 +127,7 @@ class LiveVersionClient:
         if kind == h.GET and status == 200:
             operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
             if response.fields.get("etag", "").strip('"') != operation.value:
-                self.wrong.append(f"{operation.key}: the body does not match its ETag")
+                self.violations.append(f"{operation.key}: the body does not match its ETag")
         elif kind == LIST and status == 200:
             rows = listed(response)
             operation.value = ",".join(row.etag for row in rows)
@@ -139,7 +139,7 @@ class LiveVersionClient:
             operation.finish(now, h.REFUSED)
             return
         elif status not in {200, 201, 204} and (kind, status) != (h.GET, 404):
-            self.wrong.append(f"{kind} of {operation.key}: unexpected status {status}")
+            self.violations.append(f"{kind} of {operation.key}: unexpected status {status}")
         operation.finish(now, h.OK)
 
 
@@ -157,7 +157,7 @@ def s3_of(endpoints: Endpoints) -> S3Client:
     )
 
 
-def checked(body: bytes) -> dict[str, str]:
+def content_md5_header(body: bytes) -> dict[str, str]:
     """Return the Content-MD5 header that some requests require."""
     digest = hashlib.md5(body, usedforsecurity=False).digest()
     return {"content-md5": base64.b64encode(digest).decode()}
@@ -166,13 +166,13 @@ def checked(body: bytes) -> dict[str, str]:
 def locked(body: bytes) -> dict[str, str]:
     """Return the headers that lock a version until after the test."""
     until = datetime.now(UTC) + timedelta(days=1)
-    return checked(body) | {
+    return content_md5_header(body) | {
         "x-amz-object-lock-mode": "COMPLIANCE",
         "x-amz-object-lock-retain-until-date": until.strftime("%Y-%m-%dT%H:%M:%SZ"),
     }
 
 
-def listed(response: Answer) -> list[Row]:
+def listed(response: Response) -> list[Row]:
     """Parse the versions in a listing response, newest first."""
     root = etree.fromstring(response.body, etree.XMLParser(resolve_entities=False))
     rows = []
@@ -195,10 +195,14 @@ async def create_bucket(endpoints: Endpoints, history: History) -> None:
     begun = [history.call("start", ENABLE, key, loop.time()) for key in KEY_NAMES]
     async with s3_of(endpoints) as s3:
         lock = {"x-amz-bucket-object-lock-enabled": "true"}
-        (await s3.ask("PUT", CONTAINER, headers=lock)).expect()
+        (await s3.request("PUT", CONTAINER, headers=lock)).expect()
         rule = RULE.encode()
         query = {"lifecycle": ""}
-        (await s3.ask("PUT", CONTAINER, query=query, body=rule, headers=checked(rule))).expect()
+        (
+            await s3.request(
+                "PUT", CONTAINER, query=query, body=rule, headers=content_md5_header(rule)
+            )
+        ).expect()
     for operation in begun:
         operation.finish(loop.time(), h.OK)
 
@@ -211,12 +215,14 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
         for key in KEY_NAMES:
             operation = history.call("end", LIST, key, loop.time())
             listing = {"versions": "", "prefix": key}
-            rows = listed(await _sure(s3, key, listing))
+            rows = listed(await _get_with_retries(s3, key, listing))
             operation.value = ",".join(row.etag for row in rows)
             operation.finish(loop.time(), h.OK)
-            read = {row: await _sure(s3, key, {"versionId": row.version_id}) for row in rows}
+            read = {
+                row: await _get_with_retries(s3, key, {"versionId": row.version_id}) for row in rows
+            }
             # The lifecycle rule may have expired versions in the meantime.
-            left = listed(await _sure(s3, key, listing))
+            left = listed(await _get_with_retries(s3, key, listing))
             for row in left:
                 etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
@@ -224,14 +230,14 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
     return wrong
 
 
-async def _sure(s3: S3Client, key: str, query: dict[str, str]) -> Answer:
+async def _get_with_retries(s3: S3Client, key: str, query: dict[str, str]) -> Response:
     """Retry a GET until it gets a response. Raises Failed after a minute without one."""
     loop = asyncio.get_running_loop()
     until = loop.time() + FINAL_S
     name = "" if "versions" in query else key
     while True:
         try:
-            response = await s3.ask("GET", CONTAINER, name, query=query)
+            response = await s3.request("GET", CONTAINER, name, query=query)
             if response.status < 500 or loop.time() > until:
                 return response
         except (Failed, OSError):

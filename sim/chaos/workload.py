@@ -11,7 +11,7 @@ import hashlib
 import random
 from typing import NamedTuple
 
-from bench.client import Answer, Failed, S3Client, SwiftClient
+from bench.client import Failed, Response, S3Client, SwiftClient
 from sim import history as h
 from sim.history import History, Operation
 
@@ -43,7 +43,7 @@ class Endpoints(NamedTuple):
 class LiveClient:
     """Test client with an S3 and a Swift connection.
 
-    `wrong` collects violations.
+    `violations` lists invalid responses.
 
     Clients share the last ETag observed for each name and use it in their conditions. Many
     conditions therefore hold, and many others fail only narrowly.
@@ -69,7 +69,7 @@ class LiveClient:
         self._seen = last_etags
         self._pause_s = pause_s
         self._count = 0
-        self.wrong: list[str] = []
+        self.violations: list[str] = []
 
     async def run(self, until: float) -> None:
         """Perform operations until the event loop's time reaches `until`."""
@@ -99,7 +99,7 @@ class LiveClient:
             return
         self._note(operation, response, loop.time())
 
-    async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Answer:
+    async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Response:
         kind, key = operation.kind, operation.key
         if kind == h.GET:
             client = s3 if self._random.random() < 0.5 else swift
@@ -124,14 +124,14 @@ class LiveClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, response: Answer, now: float) -> None:
+    def _note(self, operation: Operation, response: Response, now: float) -> None:
         """Record a response as the operation's outcome in the history."""
         kind, key = operation.kind, operation.key
         if kind == h.GET:
             if response.status == 200:
                 operation.value = hashlib.md5(response.body, usedforsecurity=False).hexdigest()
                 if response.fields.get("etag", "").strip('"') != operation.value:
-                    self.wrong.append(f"{key}: the body does not match its ETag")
+                    self.violations.append(f"{key}: the body does not match its ETag")
             elif response.status != 404:
                 return
             self._seen[key] = operation.value
@@ -143,7 +143,7 @@ class LiveClient:
             self._seen.pop(key, None)
             operation.finish(now, h.REFUSED)
         elif response.status < 500:
-            self.wrong.append(f"{kind} of {key}: unexpected status {response.status}")
+            self.violations.append(f"{kind} of {key}: unexpected status {response.status}")
 
 
 async def log_in(swift: SwiftClient) -> None:

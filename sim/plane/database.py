@@ -20,7 +20,7 @@ CHUNK_ROWS = 64
 Commit = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
-class _AtOnce:
+class _InlineQueue:
     """Synchronous replacement for aiosqlite's worker queue.
 
     SQLAlchemy enqueues calls there directly (`isolation_level`).
@@ -38,7 +38,7 @@ class Connection(sqlite.Connection):
 
     def __init__(self, path: str, commit: Commit, random: Callable[[], float]) -> None:
         super().__init__(lambda: sqlite3.connect(path), CHUNK_ROWS)
-        self._tx = _AtOnce()  # type: ignore[assignment]
+        self._tx = _InlineQueue()  # type: ignore[assignment]
         self._commit = commit
         self._random = random
         self._patient = True

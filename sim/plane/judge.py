@@ -19,7 +19,7 @@ from sim.plane.site import SimCloud
 from volume.contract import Fenced
 
 SEEN = {
-    **facts.SEEN,
+    **facts.OBSERVED,
     "mark": "id, mark",  # Contents of the block that guests write.
     "fenced": "id",  # Attachments that cannot write.
     "object": "id",
@@ -42,7 +42,7 @@ class InvariantChecker:
     """Invariant checker for one simulation run."""
 
     def __init__(self, site: SimCloud, ledger: Ledger) -> None:
-        self._site, self._ledger = site, ledger
+        self._cloud, self._ledger = site, ledger
         self._db = sqlite3.connect(site.data / "cloud.db")
         self._db.execute("ATTACH ':memory:' AS seen")
         for table, columns in SEEN.items():
@@ -63,7 +63,7 @@ class InvariantChecker:
             f"{name}: {detail}" for name, query in queries.items() for (detail,) in self.rows(query)
         ]
 
-    async def glance(self) -> list[str]:
+    async def check_invariants(self) -> list[str]:
         return self.check(rules.ALWAYS)
 
     def compare(self) -> list[str]:
@@ -89,7 +89,7 @@ class InvariantChecker:
         self._db.execute("INSERT INTO seen.gone VALUES (?)", (name,))
         self._db.commit()
 
-    async def look(self) -> None:
+    async def observe(self) -> None:
         """Copy the state of hosts, storage and users into the `seen` tables."""
         for table, table_rows in (await self._observed_rows()).items():
             self._db.execute(f"DELETE FROM seen.{table}")  # noqa: S608 - our own names
@@ -99,7 +99,7 @@ class InvariantChecker:
         self._db.commit()
 
     async def _observed_rows(self) -> dict[str, Iterable[tuple[object, ...]]]:
-        site, ledger = self._site, self._ledger
+        site, ledger = self._cloud, self._ledger
         machines = [
             (host, server_id, machine)
             for host, hypervisor in site.hypervisors.items()
@@ -138,16 +138,16 @@ class InvariantChecker:
             "object": [("/".join(name),) for name in site.chunks.objects],
             "file": [(str(path),) for path in (site.data / "scratch").rglob("*") if path.is_file()],
             "made": [
-                (kind, name, ledger.may_go(name))
-                for kind, names in ledger.made.items()
+                (kind, name, ledger.may_be_deleted(name))
+                for kind, names in ledger.created.items()
                 for name in names
             ],
-            "gone": [(name,) for name in ledger.gone],
+            "gone": [(name,) for name in ledger.deleted],
             "written": list(ledger.written.items()),
         }
 
     async def _writable(self, attachment_id: str) -> bool:
-        disk = self._site.exports.disk_of(attachment_id)
+        disk = self._cloud.exports.disk_of(attachment_id)
         try:
             return disk is not None and await disk.flush() >= 0
         except Fenced:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from sim.plane.faults import Faults
 from sim.plane.site import SimCloud
-from sim.plane.world import Death
+from sim.plane.world import ScheduledKill
 
 COMMITS_AHEAD = 25  # A kill happens at one of this many upcoming commits.
 FREEZES_S = (2, 12, 25, 70)
@@ -19,7 +19,7 @@ class Nemesis:
     """Random fault injector, with a supervisor that restarts dead processes."""
 
     def __init__(self, site: SimCloud, rng: random.Random) -> None:
-        self._site, self._world, self._rng = site, site.world, rng
+        self._cloud, self._world, self._rng = site, site.world, rng
         self._tasks: list[asyncio.Task[None]] = []
         self.kills = 0
 
@@ -42,7 +42,7 @@ class Nemesis:
         self._world.deaths.clear()
         for process in list(self._world.loop.frozen):
             self._world.loop.thaw(process)
-        self._world.become(Faults())
+        self._world.set_faults(Faults())
         self._revive()
         self._tasks = [asyncio.ensure_future(self._supervise())]
 
@@ -53,17 +53,17 @@ class Nemesis:
 
     def _kill(self) -> None:
         """Kill an API process at an upcoming commit, or a host agent immediately."""
-        site, world = self._site, self._world
+        site, world = self._cloud, self._world
         machine = self._rng.choice(site.nodes * 3 + site.hosts)
         process = site.running[machine]
         if machine in site.hosts:
             world.kill(process)
         else:
             commit = world.commits[process] + self._rng.randint(1, COMMITS_AHEAD)
-            world.deaths[process] = Death(commit, kept=self._rng.random() < 0.5)
+            world.deaths[process] = ScheduledKill(commit, kept=self._rng.random() < 0.5)
 
     def _freeze(self) -> None:
-        site, loop = self._site, self._world.loop
+        site, loop = self._cloud, self._world.loop
         process = site.running[self._rng.choice(site.nodes + site.hosts)]
         seconds = self._rng.choice(FREEZES_S) * self._rng.random()
         if process not in loop.dead:
@@ -72,9 +72,9 @@ class Nemesis:
             loop.call_later(seconds, loop.thaw, process)
 
     def _set_clock(self) -> None:
-        machine, step_s = self._rng.choice(self._site.nodes), self._rng.choice(CLOCK_STEPS_S)
+        machine, step_s = self._rng.choice(self._cloud.nodes), self._rng.choice(CLOCK_STEPS_S)
         self._world.note("clock", machine, step_s)
-        self._site.envs[machine].skew_us += step_s * 1_000_000
+        self._cloud.envs[machine].skew_us += step_s * 1_000_000
 
     async def _supervise(self) -> None:
         while True:
@@ -82,7 +82,7 @@ class Nemesis:
             self._revive()
 
     def _revive(self) -> None:
-        for machine, process in list(self._site.running.items()):
+        for machine, process in list(self._cloud.running.items()):
             if process in self._world.loop.dead:
                 self.kills += 1
-                self._site.start(machine)
+                self._cloud.start(machine)

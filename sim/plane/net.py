@@ -54,7 +54,7 @@ class Stream(SimTransport):
         if self._closed:
             return
         self._closed = True
-        self._net.forget(self)
+        self._net.untrack(self)
         loop, lost = self._net.loop, self.protocol.connection_lost
         loop.run_as(self.node, lambda: loop.call_soon(lost, None))
 

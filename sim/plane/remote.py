@@ -33,7 +33,7 @@ class Unreliable:
         self, world: World, inner: Any, name: str, *, told: frozenset[str], daemon: bool = True
     ) -> None:
         self._world, self._inner, self._name, self._daemon = world, inner, name, daemon
-        self._told = told  # Method names whose calls are recorded in the trace.
+        self._inject_faults = told  # Method names whose calls are recorded in the trace.
 
     def __getattr__(self, verb: str) -> Any:
         attribute = getattr(self._inner, verb)
@@ -51,7 +51,7 @@ class Unreliable:
             async def work() -> Any:
                 await world.pause(f"{self._name} {verb}")
                 result = await attribute(*args, **options)
-                if verb in self._told:
+                if verb in self._inject_faults:
                     world.note(self._name, verb, *(str(argument)[:80] for argument in args))
                 return result
 
@@ -85,16 +85,18 @@ class Exports:
     def __init__(self, volumes: MemoryVolumes, clients: Callable[[str], int]) -> None:
         self._volumes = volumes
         self._clients = clients
-        self.open_ones: dict[str, Export] = {}  # Keyed by volume ID.
+        self.open_exports: dict[str, Export] = {}  # Keyed by volume ID.
 
     async def open(
         self, volume_id: str, attachment_id: str, *, read_only: bool, limits: Limits, after: str
     ) -> ExportInfo:
         """Export a volume for one more attachment. The first export fences earlier writers."""
         del read_only, limits
-        if volume_id not in self.open_ones:
-            self.open_ones[volume_id] = Export(await self._volumes.attach(volume_id, "node", after))
-        self.open_ones[volume_id].attachments.add(attachment_id)
+        if volume_id not in self.open_exports:
+            self.open_exports[volume_id] = Export(
+                await self._volumes.attach(volume_id, "node", after)
+            )
+        self.open_exports[volume_id].attachments.add(attachment_id)
         return ExportInfo(attachment_id, "127.0.0.1", 10809, True, "/run/block.sock", "node1")
 
     async def relay(self, attachment_id: str, info: ExportInfo) -> ExportInfo:
@@ -104,14 +106,14 @@ class Exports:
 
     async def close(self, attachment_id: str) -> None:
         """Remove an attachment, and its export if no other attachment remains."""
-        for volume_id, export in list(self.open_ones.items()):
+        for volume_id, export in list(self.open_exports.items()):
             export.attachments.discard(attachment_id)
             if not export.attachments:
-                del self.open_ones[volume_id]
+                del self.open_exports[volume_id]
 
     def disk_of(self, attachment_id: str) -> Disk | None:
         """Return the disk that an attachment's guest writes to, or None."""
-        for export in self.open_ones.values():
+        for export in self.open_exports.values():
             if attachment_id in export.attachments:
                 return export.disk
         return None
@@ -138,7 +140,7 @@ class Exports:
         """Return one row per exported attachment."""
         return [
             ExportRow(name, volume_id, False, 0, self._clients(name), "")
-            for volume_id, export in self.open_ones.items()
+            for volume_id, export in self.open_exports.items()
             for name in sorted(export.attachments)
         ]
 

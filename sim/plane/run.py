@@ -27,7 +27,7 @@ from sim.loop import NODE
 from sim.plane.faults import Faults, describe, swarm
 from sim.plane.loop import ProcessLoop
 from sim.plane.site import SimCloud
-from sim.plane.stage import Stage, furnish
+from sim.plane.stage import Stage, create_initial_resources
 from sim.plane.stories import STORIES
 from sim.plane.world import World
 
@@ -80,16 +80,18 @@ class LogCapture(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         text = record.getMessage()
-        self._world.remember(f"{self._world.loop.now:.6f} {NODE.get()} {record.levelname} {text}")
+        self._world.log_detail(f"{self._world.loop.now:.6f} {NODE.get()} {record.levelname} {text}")
         if record.exc_info and record.exc_info[1] is not None:
             error = record.exc_info[1]
-            self._world.remember("".join(traceback.format_exception(error)))
-            self._world.wrong.append(f"unexpected: {record.msg.partition(' of ')[0]}: {error!r}")
+            self._world.log_detail("".join(traceback.format_exception(error)))
+            self._world.violations.append(
+                f"unexpected: {record.msg.partition(' of ')[0]}: {error!r}"
+            )
 
 
 async def _begin(stage: Stage) -> None:
     await stage.start()
-    await furnish(stage.caller("admin"), sorted(set(PROJECTS)))
+    await create_initial_resources(stage.caller("admin"), sorted(set(PROJECTS)))
     await asyncio.sleep(3)
 
 
@@ -108,12 +110,12 @@ class Runner:
         self._data.mkdir()
         loop = ProcessLoop()
         asyncio.set_event_loop(loop)
-        self._site = SimCloud(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
-        stage = Stage(self._site, random.Random(0))
+        self._cloud = SimCloud(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
+        stage = Stage(self._cloud, random.Random(0))
         loop.run_until_complete(_begin(stage))
-        stage.judge.close()
-        for process in self._site.running.values():
-            self._site.world.kill(process)
+        stage.checker.close()
+        for process in self._cloud.running.values():
+            self._cloud.world.kill(process)
         gc.collect()
         gc.freeze()
 
@@ -148,8 +150,8 @@ class Runner:
         data = self._data.with_name(f"{self._data.name}-{os.getpid()}")
         try:
             shutil.copytree(self._data, data)
-            self._site.data = data
-            outcome = perform(self._site, play)
+            self._cloud.data = data
+            outcome = perform(self._cloud, play)
         except BaseException:
             outcome = Outcome(play.name, ["the simulator failed: " + traceback.format_exc()])
         with os.fdopen(writer, "wb") as out:
@@ -170,7 +172,7 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
     """Run a scenario and return its outcome."""
     world, rng = site.world, random.Random(play.seed)
     faults = Faults() if play.calm or play.story else swarm(rng)
-    world.become(Faults())
+    world.set_faults(Faults())
     world.rng.seed(rng.getrandbits(64))
     for machine in site.envs.values():
         machine.begin(rng.getrandbits(64), play.broken)
@@ -179,12 +181,12 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
     logging.getLogger("ringstack").setLevel(logging.INFO if play.log else logging.WARNING)
     stage = Stage(site, rng)
     began = time.process_time()
-    script = STORIES[play.story] if play.story else partial(live, faults=faults)
-    wrong = world.loop.run_until_complete(stage.play(script))
+    script = STORIES[play.story] if play.story else partial(run_random_users, faults=faults)
+    wrong = world.loop.run_until_complete(stage.run_script(script))
     return Outcome(
         play.name,
         wrong,
-        stage.judge.digest(world.trace),
+        stage.checker.digest(world.trace),
         dict(stage.ledger.answers),
         stage.nemesis.kills,
         world.loop.now - 1000,
@@ -194,11 +196,11 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
     )
 
 
-async def live(stage: Stage, faults: Faults) -> None:
+async def run_random_users(stage: Stage, faults: Faults) -> None:
     """Run random users concurrently while the nemesis injects faults."""
-    stage.site.world.become(faults)
+    stage.cloud.world.set_faults(faults)
     stage.nemesis.start()
-    loop = stage.site.world.loop
+    loop = stage.cloud.world.loop
     work = [partial(loop.create_task, stage.user(project).work(STEPS)) for project in PROJECTS]
     await asyncio.gather(*(loop.run_as(f"user{at}", begin) for at, begin in enumerate(work)))
 

@@ -19,7 +19,7 @@ REST_S = 650.0  # Longer than the deadline of most jobs.
 # Consecutive idle polls needed when nothing is stuck, and when something is.
 CALM_LOOKS, STILL_LOOKS = 2, 12
 LATER_US = 25 * 3600 * 1_000_000  # All deferred jobs are due after this time.
-ROOM = {"volume": ("volumes", "snapshots", "backups"), "compute": ("instances", "cores")}
+QUOTAS = {"volume": ("volumes", "snapshots", "backups"), "compute": ("instances", "cores")}
 ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image")
 
 
@@ -27,18 +27,18 @@ class Stage:
     """Cloud, ledger and invariant checker of one simulation run."""
 
     def __init__(self, site: SimCloud, rng: random.Random) -> None:
-        self.site, self.rng = site, rng
+        self.cloud, self.rng = site, rng
         self.ledger = Ledger()
-        self.judge = InvariantChecker(site, self.ledger)
+        self.checker = InvariantChecker(site, self.ledger)
         self.nemesis = Nemesis(site, random.Random(rng.getrandbits(64)))
 
     def caller(self, project: str) -> Caller:
         """Return an API client for a project."""
-        return Caller(self.site, self.ledger, self.judge, project, self.fork())
+        return Caller(self.cloud, self.ledger, self.checker, project, self.fork())
 
     def user(self, project: str) -> User:
         """Return a user that performs random operations in a project."""
-        return User(self.site, self.ledger, self.judge, project, self.fork())
+        return User(self.cloud, self.ledger, self.checker, project, self.fork())
 
     def fork(self) -> random.Random:
         """Return an independent random generator, so that users' draws do not interact."""
@@ -46,12 +46,12 @@ class Stage:
 
     async def start(self) -> None:
         """Start each machine's process in turn."""
-        for machine in (*self.site.nodes, *self.site.hosts):
-            self.site.start(machine)
-            await self.site.ready[machine].wait()
+        for machine in (*self.cloud.nodes, *self.cloud.hosts):
+            self.cloud.start(machine)
+            await self.cloud.ready[machine].wait()
         await asyncio.sleep(1)  # Let the hosts report.
 
-    async def play(self, script: Callable[[Stage], Awaitable[None]]) -> list[str]:
+    async def run_script(self, script: Callable[[Stage], Awaitable[None]]) -> list[str]:
         """Run a script, heal the cloud, wait until it is idle and return the violations.
 
         If there are none, delete all resources and return the leftovers instead.
@@ -59,37 +59,37 @@ class Stage:
         await self.start()
         await script(self)
         await self.nemesis.stop()
-        wrong = [f"stuck: {detail}" for detail in await self.rest()]
-        wrong += self.judge.check(rules.RESTING) + await self._differences()
-        hosts = self.site.hypervisors.values()
+        wrong = [f"stuck: {detail}" for detail in await self.wait_until_idle()]
+        wrong += self.checker.check(rules.RESTING) + await self._differences()
+        hosts = self.cloud.hypervisors.values()
         wrong += [f"invalid machine state: {detail}" for host in hosts for detail in host.refused]
-        if not (wrong or self.site.world.wrong):
+        if not (wrong or self.cloud.world.violations):
             await self.clear()
-            wrong = self.judge.left()
-        return self.site.world.wrong + wrong
+            wrong = self.checker.left()
+        return self.cloud.world.violations + wrong
 
     async def _differences(self) -> list[str]:
         """Return persistent inconsistencies between services, hosts and storage.
 
         As in `check cloud`, a difference counts only if it is still present later.
         """
-        differences = self.judge.compare()
+        differences = self.checker.compare()
         if differences:
             await asyncio.sleep(LATE_S)
-            await self.judge.look()
-            later_differences = self.judge.compare()
+            await self.checker.observe()
+            later_differences = self.checker.compare()
             differences = [
                 difference for difference in differences if difference in later_differences
             ]
         return differences
 
-    async def rest(self, limit_s: float = REST_S) -> list[str]:
+    async def wait_until_idle(self, limit_s: float = REST_S) -> list[str]:
         """Wait until the cloud is idle and return the operations that are stuck."""
-        loop, judge = self.site.world.loop, self.judge
+        loop, judge = self.cloud.world.loop, self.checker
         until, looks = loop.now + limit_s, 0
         while True:
             await asyncio.sleep(LOOK_S)
-            await judge.look()
+            await judge.observe()
             looks = 0 if judge.check(rules.MOVING) else looks + 1
             stuck = judge.check(rules.STUCK)
             if looks >= (STILL_LOOKS if stuck else CALM_LOOKS) or loop.now > until:
@@ -101,30 +101,32 @@ class Stage:
         It takes two passes, because resources in use during the first pass are free in the second.
         """
         admin = self.caller("admin")
-        for (name,) in self.judge.rows(rules.OFFERS):
-            await admin.ask("volume", "DELETE", f"/volume-transfers/{name}")
+        for (name,) in self.checker.rows(rules.OFFERS):
+            await admin.request("volume", "DELETE", f"/volume-transfers/{name}")
         for _ in range(2):
             for kind in ORDER:
-                resource_rows = self.judge.rows(rules.TO_DELETE[kind])
+                resource_rows = self.checker.rows(rules.TO_DELETE[kind])
                 for (name,) in resource_rows:
                     await admin.remove(kind, name)
                 if resource_rows:
-                    await self.rest()
-        self.later()
+                    await self.wait_until_idle()
+        self.advance_one_day()
         await asyncio.sleep(LOOK_S)
-        await self.rest()
+        await self.wait_until_idle()
 
-    def later(self) -> None:
+    def advance_one_day(self) -> None:
         """Advance all clocks by a day, so that deferred jobs become due."""
-        for env in self.site.envs.values():
+        for env in self.cloud.envs.values():
             env.skew_us += LATER_US
 
 
-async def furnish(admin: Caller, projects: Iterable[str]) -> None:
+async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> None:
     """Create the initial flavors, image, networks, router and quotas for a run."""
 
     async def make(service: str, path: str, kind: str, **body: object) -> str:
-        status, response = await admin.ask(service, "POST", path, {kind: body} if kind else body)
+        status, response = await admin.request(
+            service, "POST", path, {kind: body} if kind else body
+        )
         assert 200 <= status < 300, response
         return str((response[kind] if kind else response)["id"])
 
@@ -133,7 +135,7 @@ async def furnish(admin: Caller, projects: Iterable[str]) -> None:
         await make("compute", "/flavors", "flavor", **flavor)
     form = {"disk_format": "raw", "container_format": "bare", "visibility": "public"}
     image = await make("image", "/images", "", name="uploaded", **form)
-    await admin.ask("image", "PUT", f"/images/{image}/file", b"i" * 9000, OCTETS)
+    await admin.request("image", "PUT", f"/images/{image}/file", b"i" * 9000, OCTETS)
     network = await make("network", "/networks", "network", name="n", shared=True)
     outside = await make("network", "/networks", "network", name="o", **{"router:external": True})
     subnets = [
@@ -143,9 +145,9 @@ async def furnish(admin: Caller, projects: Iterable[str]) -> None:
     way = {"external_gateway_info": {"network_id": outside}}
     router = await make("network", "/routers", "router", name="r", **way)
     inside = {"subnet_id": subnets[0]}
-    await admin.ask("network", "PUT", f"/routers/{router}/add_router_interface", inside)
+    await admin.request("network", "PUT", f"/routers/{router}/add_router_interface", inside)
     for project in projects:
-        for service, names in ROOM.items():
+        for service, names in QUOTAS.items():
             body = {"quota_set": dict.fromkeys(names, 100)}
-            await admin.ask(service, "PUT", f"/os-quota-sets/{project}", body)
+            await admin.request(service, "PUT", f"/os-quota-sets/{project}", body)
     User.given = InitialState(image, network, outside)

@@ -13,7 +13,7 @@ from typing import Any
 from sim.plane.faults import Faults
 from sim.plane.stage import Stage
 from sim.plane.users import User
-from sim.plane.world import Death
+from sim.plane.world import ScheduledKill
 
 # Commit numbers, counted from a request's start, at each of which the process is killed once.
 COMMITS = range(1, 13, 2)
@@ -23,78 +23,78 @@ class ScriptedUser(User):
     """User whose actions are dictated by a story."""
 
     def __init__(self, stage: Stage) -> None:
-        super().__init__(stage.site, stage.ledger, stage.judge, "demo", stage.fork())
+        super().__init__(stage.cloud, stage.ledger, stage.checker, "demo", stage.fork())
         self.stage = stage
 
-    async def rest(self) -> None:
+    async def wait_until_idle(self) -> None:
         """Wait until no operation is in progress."""
-        await self.stage.rest()
+        await self.stage.wait_until_idle()
 
     async def boot(self, **more: Any) -> str:
         """Request a new server and return its ID without waiting."""
         networks = [{"uuid": self.given.network}]
         body = {"name": "s", "flavorRef": "a", "imageRef": self.given.image, "networks": networks}
-        return str(await self.make("server", {**body, **more}))
+        return str(await self.create("server", {**body, **more}))
 
     async def new_volume(self) -> str:
         """Create a volume, wait until it is ready and return its ID."""
-        name = await self.make("volume", {"size": 1})
-        await self.rest()
+        name = await self.create("volume", {"size": 1})
+        await self.wait_until_idle()
         return str(name)
 
-    async def fasten(self, server: str, volume: str, *, dies: bool = False) -> int:
+    async def attach_volume(self, server: str, volume: str, *, dies: bool = False) -> int:
         """Request a volume attachment and return the HTTP status."""
         if dies:
-            self.ledger.dies_with[volume] = {server}
+            self.ledger.deleted_with[volume] = {server}
         body = {"volumeId": volume, "delete_on_termination": dies}
         path = f"/servers/{server}/os-volume_attachments"
-        status, _ = await self.ask("compute", "POST", path, {"volumeAttachment": body})
+        status, _ = await self.request("compute", "POST", path, {"volumeAttachment": body})
         return status
 
-    async def furnished(self) -> tuple[str, str]:
+    async def server_with_volume(self) -> tuple[str, str]:
         """Create a running server with an attached volume and return both IDs."""
         volume, server = await self.new_volume(), await self.boot()
-        await self.rest()
-        await self.fasten(server, volume)
-        await self.rest()
+        await self.wait_until_idle()
+        await self.attach_volume(server, volume)
+        await self.wait_until_idle()
         return server, volume
 
-    async def order(self, server: str, action: str, **values: Any) -> None:
+    async def server_action(self, server: str, action: str, **values: Any) -> None:
         """Request a server action and report a violation if it is rejected."""
         status, response = await self.act_on("compute", f"/servers/{server}", action, **values)
         if status >= 400:
-            self.say(f"{action} is refused: {response}")
+            self.record_violation(f"{action} is refused: {response}")
 
-    async def end(self, server: str) -> None:
+    async def delete_server(self, server: str) -> None:
         """Delete a server and report a violation if the request is rejected."""
         if await self.remove("server", server) >= 400:
-            self.say("a server cannot be deleted")
+            self.record_violation("a server cannot be deleted")
 
-    async def silence(self, seconds: float = 80.0) -> None:
+    async def freeze_agents(self, seconds: float = 80.0) -> None:
         """Freeze all host agents for `seconds`, then wait until the cloud is idle."""
-        site = self.stage.site
+        site = self.stage.cloud
         loop, running = site.world.loop, [site.running[host] for host in site.hosts]
         for process in running:
             loop.freeze(process)
         await asyncio.sleep(seconds)
         for process in running:
             loop.thaw(process)
-        await self.rest()
+        await self.wait_until_idle()
 
-    def one(self, query: str, *values: str) -> Any:
+    def scalar(self, query: str, *values: str) -> Any:
         """Return the first column of a query's first row."""
-        return self.stage.judge.rows(query, *values)[0][0]
+        return self.stage.checker.rows(query, *values)[0][0]
 
 
 async def snapshots_outlive_a_server(stage: Stage) -> None:
     """Check that delete-on-termination does not delete a volume's snapshots."""
     user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
-    await user.rest()
-    await user.fasten(server, volume, dies=True)
-    await user.rest()
-    await user.make("snapshot", {"volume_id": volume, "force": True})
-    await user.rest()
+    await user.wait_until_idle()
+    await user.attach_volume(server, volume, dies=True)
+    await user.wait_until_idle()
+    await user.create("snapshot", {"volume_id": volume, "force": True})
+    await user.wait_until_idle()
     await user.remove("server", server)
 
 
@@ -123,57 +123,57 @@ async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
 
 async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
     """Time out an attachment on a frozen host. The volume must be released, not deleted."""
-    user, site = ScriptedUser(stage), stage.site
+    user, site = ScriptedUser(stage), stage.cloud
     volume, server = await user.new_volume(), await user.boot()
-    await user.rest()
+    await user.wait_until_idle()
     for host in site.hosts:
         site.world.loop.freeze(site.running[host])
-    await user.fasten(server, volume, dies=True)
+    await user.attach_volume(server, volume, dies=True)
     await asyncio.sleep(700)
 
 
 async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
     """Check that a failed reimage preserves the volume, even after deferred jobs run."""
-    user, world = ScriptedUser(stage), stage.site.world
+    user, world = ScriptedUser(stage), stage.cloud.world
     volume, server = await user.new_volume(), await user.boot()
-    await user.rest()
-    await user.fasten(server, volume)
-    await user.rest()
+    await user.wait_until_idle()
+    await user.attach_volume(server, volume)
+    await user.wait_until_idle()
     await user.write()
-    await user.ask("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
-    await user.rest()
-    world.become(Faults(refuse=1.0))
+    await user.request("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
+    await user.wait_until_idle()
+    world.set_faults(Faults(refuse=1.0))
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
-    stage.later()  # Advance past the reimage deadline.
+    stage.advance_one_day()  # Advance past the reimage deadline.
     await asyncio.sleep(60)
-    world.become(Faults())
-    await user.rest()
+    world.set_faults(Faults())
+    await user.wait_until_idle()
     again = {"os-reset_status": {"status": "available"}}
-    await stage.caller("admin").ask("volume", "POST", f"/volumes/{volume}/action", again)
-    stage.later()
+    await stage.caller("admin").request("volume", "POST", f"/volumes/{volume}/action", again)
+    stage.advance_one_day()
 
 
 async def an_image_comes_before_a_guest(stage: Stage) -> None:
     """Check that a volume cannot be attached while it is being reimaged."""
     user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
-    await user.rest()
-    stage.site.world.slow["volumes clone"] = 8.0
+    await user.wait_until_idle()
+    stage.cloud.world.slow["volumes clone"] = 8.0
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
     await asyncio.sleep(1)
     attachment = {"volume_uuid": volume, "instance_uuid": server}
-    status, _ = await user.ask("volume", "POST", "/attachments", {"attachment": attachment})
+    status, _ = await user.request("volume", "POST", "/attachments", {"attachment": attachment})
     if status < 400:
-        user.say("a volume was attached while it was being reimaged")
+        user.record_violation("a volume was attached while it was being reimaged")
 
 
 async def one_port_one_server(stage: Stage) -> None:
     """Check that a port requested by two servers ends up on only one."""
     user = ScriptedUser(stage)
-    port = await user.make("port", {"network_id": user.given.network})
+    port = await user.create("port", {"network_id": user.given.network})
     for _ in range(2):
         await user.boot(networks=[{"port": port}])
-    await user.rest()
+    await user.wait_until_idle()
 
 
 async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
@@ -183,28 +183,28 @@ async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
     """
     user = ScriptedUser(stage)
     server = await user.boot()
-    await user.rest()
+    await user.wait_until_idle()
     query = "SELECT port_id FROM interface WHERE server_id = ?"
-    ((port,),) = stage.judge.rows(query, server)
-    await user.ask("network", "DELETE", f"/ports/{port}")
-    await user.rest()
+    ((port,),) = stage.checker.rows(query, server)
+    await user.request("network", "DELETE", f"/ports/{port}")
+    await user.wait_until_idle()
     path = f"/servers/{server}"
     await user.act_on("compute", path, "shelve")
-    await user.rest()
+    await user.wait_until_idle()
     await user.act_on("compute", path, "unshelve")
-    await user.rest()
-    state = stage.judge.rows("SELECT vm_state FROM server WHERE id = ?", server)
+    await user.wait_until_idle()
+    state = stage.checker.rows("SELECT vm_state FROM server WHERE id = ?", server)
     if state != [("active",)]:
-        user.say(f"a server cannot be unshelved: {state}")
+        user.record_violation(f"a server cannot be unshelved: {state}")
 
 
 async def volumes_attached_at_once(stage: Stage) -> None:
     """Check that concurrently attached volumes get distinct device names."""
     user = ScriptedUser(stage)
     server, volumes = await user.boot(), [await user.new_volume() for _ in range(3)]
-    await asyncio.gather(*(user.fasten(server, volume) for volume in volumes))
-    await user.rest()
-    await user.look()
+    await asyncio.gather(*(user.attach_volume(server, volume) for volume in volumes))
+    await user.wait_until_idle()
+    await user.check_invariants()
 
 
 async def deleted_while_built(stage: Stage) -> None:
@@ -217,7 +217,7 @@ async def deleted_while_built(stage: Stage) -> None:
     for _ in range(2):
         await asyncio.gather(*(user.remove("server", server) for server in servers))
         await asyncio.sleep(0.05)
-        await user.look()
+        await user.check_invariants()
 
 
 async def deleted_while_its_image_is_made(stage: Stage) -> None:
@@ -227,13 +227,13 @@ async def deleted_while_its_image_is_made(stage: Stage) -> None:
     """
     user = ScriptedUser(stage)
     server = await user.boot()
-    await user.rest()
-    stage.site.world.slow["volumes snapshot"] = 5.0
+    await user.wait_until_idle()
+    stage.cloud.world.slow["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
     _, response = await user.act_on("compute", path, "createImage", **image_options)
     user.offer(response["image_id"])
     await asyncio.sleep(1)
-    await user.end(server)
+    await user.delete_server(server)
 
 
 async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
@@ -242,25 +242,25 @@ async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
     The snapshots belong to the user.
     """
     user = ScriptedUser(stage)
-    volume = await user.make("volume", {"size": 1, "imageRef": user.given.image})
-    await user.rest()
+    volume = await user.create("volume", {"size": 1, "imageRef": user.given.image})
+    await user.wait_until_idle()
     disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
     disks = [{**disk, "destination_type": "volume"}]
     server = await user.boot(imageRef="", block_device_mapping_v2=disks)
-    await user.rest()
-    stage.site.world.slow["volumes snapshot"] = 5.0
+    await user.wait_until_idle()
+    stage.cloud.world.slow["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
     _, response = await user.act_on("compute", path, "createImage", **image_options)
     user.offer(response["image_id"])
     await asyncio.sleep(1)
-    await user.end(server)
+    await user.delete_server(server)
 
 
 async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
     """Delete an image before slow storage writes its data. The data must be deleted too."""
-    user, site = ScriptedUser(stage), stage.site
+    user, site = ScriptedUser(stage), stage.cloud
     server = await user.boot()
-    await user.rest()
+    await user.wait_until_idle()
     before = len(site.volumes._volumes)
     site.world.slow["volumes clone"] = 1.5
     path = f"/servers/{server}"
@@ -278,7 +278,7 @@ async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
 async def deleted_while_its_disk_is_made(stage: Stage) -> None:
     """Delete a server before slow storage creates its disk. The disk must be deleted too."""
     user = ScriptedUser(stage)
-    stage.site.world.slow["volumes clone"] = 8.0
+    stage.cloud.world.slow["volumes clone"] = 8.0
     server = await user.boot()
     await asyncio.sleep(1)
     await user.remove("server", server)
@@ -289,7 +289,7 @@ async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
 
     The first attempt then resumes after the job has finished.
     """
-    user, site = ScriptedUser(stage), stage.site
+    user, site = ScriptedUser(stage), stage.cloud
     site.world.slow["exports open"] = 15.0
     await user.boot()
     await asyncio.sleep(1)
@@ -303,15 +303,15 @@ async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
     The guest must still start with its disks.
     """
     user = ScriptedUser(stage)
-    server, _ = await user.furnished()
+    server, _ = await user.server_with_volume()
     query = "SELECT order_number FROM server WHERE id = ?"
-    before = user.one(query, server)
-    await user.order(server, action, **values)
+    before = user.scalar(query, server)
+    await user.server_action(server, action, **values)
     for _ in range(100_000):
-        if user.one(query, server) != before:
+        if user.scalar(query, server) != before:
             break
         await asyncio.sleep(0.0005)
-    await user.silence()
+    await user.freeze_agents()
 
 
 async def silent_while_rebuilt(stage: Stage) -> None:
@@ -327,61 +327,61 @@ async def silent_while_resized(stage: Stage) -> None:
 async def silent_while_shelved(stage: Stage) -> None:
     """Freeze hosts during a shelve. The unfinished image must not remain."""
     user = ScriptedUser(stage)
-    server, _ = await user.furnished()
-    await user.order(server, "shelve")
-    await user.silence()
+    server, _ = await user.server_with_volume()
+    await user.server_action(server, "shelve")
+    await user.freeze_agents()
 
 
 async def silent_while_detached(stage: Stage) -> None:
     """Freeze hosts during a detach. The volume must end up available and unplugged."""
     user = ScriptedUser(stage)
-    server, volume = await user.furnished()
-    await user.ask("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
-    await user.silence()
-    if user.one("SELECT status FROM block_volume WHERE id = ?", volume) != "available":
-        user.say("a volume stays attached")
+    server, volume = await user.server_with_volume()
+    await user.request("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
+    await user.freeze_agents()
+    if user.scalar("SELECT status FROM block_volume WHERE id = ?", volume) != "available":
+        user.record_violation("a volume stays attached")
 
 
 async def attached_and_shelved_at_once(stage: Stage) -> None:
     """Shelve a server during a volume attachment. The attachment must survive."""
     user = ScriptedUser(stage)
-    server, _ = await user.furnished()
+    server, _ = await user.server_with_volume()
     volume = await user.new_volume()
-    stage.site.world.slow["exports open"] = 3.0
-    await user.fasten(server, volume)
-    await user.order(server, "shelve")
-    await user.rest()
-    if not stage.judge.rows("SELECT id FROM disk WHERE volume_id = ?", volume):
-        user.say("a volume was not attached")
+    stage.cloud.world.slow["exports open"] = 3.0
+    await user.attach_volume(server, volume)
+    await user.server_action(server, "shelve")
+    await user.wait_until_idle()
+    if not stage.checker.rows("SELECT id FROM disk WHERE volume_id = ?", volume):
+        user.record_violation("a volume was not attached")
 
 
 async def extended_under_its_guest(stage: Stage) -> None:
     """Extend an attached volume and check that the guest gets the new size."""
     user = ScriptedUser(stage)
-    _, volume = await user.furnished()
+    _, volume = await user.server_with_volume()
     await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
-    await user.rest()
-    if user.one("SELECT size_gb FROM disk WHERE volume_id = ?", volume) != 4:
-        user.say("a guest was not notified of the new disk size")
+    await user.wait_until_idle()
+    if user.scalar("SELECT size_gb FROM disk WHERE volume_id = ?", volume) != 4:
+        user.record_violation("a guest was not notified of the new disk size")
 
 
 async def backups_beside_each_other(stage: Stage) -> None:
     """Finish a snapshot backup during an incremental backup of the same volume."""
     user = ScriptedUser(stage)
     volume = await user.new_volume()
-    pin = await user.make("snapshot", {"volume_id": volume})
-    await user.rest()
-    await user.make("backup", {"volume_id": volume})
-    await user.rest()
-    stage.site.world.slow["volumes view"] = 8.0
-    await user.make("backup", {"volume_id": volume, "incremental": True})
+    pin = await user.create("snapshot", {"volume_id": volume})
+    await user.wait_until_idle()
+    await user.create("backup", {"volume_id": volume})
+    await user.wait_until_idle()
+    stage.cloud.world.slow["volumes view"] = 8.0
+    await user.create("backup", {"volume_id": volume, "incremental": True})
     await asyncio.sleep(1)
-    await user.make("backup", {"volume_id": volume, "snapshot_id": pin})
-    await user.rest()
-    for (reason,) in stage.judge.rows(
+    await user.create("backup", {"volume_id": volume, "snapshot_id": pin})
+    await user.wait_until_idle()
+    for (reason,) in stage.checker.rows(
         "SELECT fail_reason FROM block_backup WHERE status = 'error'"
     ):
-        user.say(f"a backup was not created: {reason}")
+        user.record_violation(f"a backup was not created: {reason}")
 
 
 async def quotas_of_what_grows(stage: Stage) -> None:
@@ -389,32 +389,32 @@ async def quotas_of_what_grows(stage: Stage) -> None:
     user, admin = ScriptedUser(stage), stage.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
     servers.append(await user.boot())
-    await user.rest()
+    await user.wait_until_idle()
     for service, name, most in (("volume", "gigabytes", 6), ("compute", "cores", 3)):
-        await admin.ask(service, "PUT", "/os-quota-sets/demo", {"quota_set": {name: most}})
+        await admin.request(service, "PUT", "/os-quota-sets/demo", {"quota_set": {name: most}})
     for volume in volumes:
         await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=5)
     for server in servers:
         await user.act_on("compute", f"/servers/{server}", "resize", flavorRef="b")
-    await user.rest()
-    if user.one("SELECT sum(size) FROM block_volume WHERE name IS NULL") > 6:
-        user.say("a project exceeds its gigabytes quota")
-    if user.one("SELECT count(*) FROM server WHERE flavor_id = 'b'") > 1:
-        user.say("a project exceeds its cores quota")
+    await user.wait_until_idle()
+    if user.scalar("SELECT sum(size) FROM block_volume WHERE name IS NULL") > 6:
+        user.record_violation("a project exceeds its gigabytes quota")
+    if user.scalar("SELECT count(*) FROM server WHERE flavor_id = 'b'") > 1:
+        user.record_violation("a project exceeds its cores quota")
 
 
 async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
     """Repeat an action, killing the API process before or after successive commits."""
-    user, site, world = ScriptedUser(stage), stage.site, stage.site.world
+    user, site, world = ScriptedUser(stage), stage.cloud, stage.cloud.world
     stage.nemesis.start()
     for commit in COMMITS:
         process = site.running["node1"]
-        world.deaths[process] = Death(world.commits[process] + commit, kept=commit % 4 == 1)
+        world.deaths[process] = ScheduledKill(world.commits[process] + commit, kept=commit % 4 == 1)
         await act(user)
         await asyncio.sleep(4)
         world.deaths.clear()
         await site.ready["node1"].wait()
-    await user.rest()
+    await user.wait_until_idle()
 
 
 async def dies_while_servers_are_built(stage: Stage) -> None:
@@ -436,7 +436,7 @@ async def dies_while_servers_are_deleted(stage: Stage) -> None:
 async def dies_while_images_are_made(stage: Stage) -> None:
     """Kill the API during volume uploads. Each image must become active or be deleted."""
     volume = await ScriptedUser(stage).new_volume()
-    stage.ledger.made["volume"][volume] = "demo"
+    stage.ledger.created["volume"][volume] = "demo"
     await _at_each_commit(stage, lambda user: user.image_of_volume())
 
 
@@ -449,7 +449,7 @@ async def dies_while_volumes_are_attached(stage: Stage) -> None:
     server, volumes = await user.boot(), [await user.new_volume() for _ in COMMITS]
 
     async def attach(user: ScriptedUser) -> None:
-        await user.fasten(server, volumes.pop())
+        await user.attach_volume(server, volumes.pop())
 
     await _at_each_commit(stage, attach)
 

@@ -36,15 +36,15 @@ ENOUGH = {"server": 3, "volume": 4, "port": 3, "floatingip": 2}
 PAUSES_S = (0.0, 0.0, 0.05, 0.5, 2.0, 6.0)
 
 
-class Notes(Protocol):
-    """Event log of a run. `wrong` collects violations."""
+class RunLog(Protocol):
+    """Event log of a run, with the invariant violations found so far."""
 
-    wrong: list[str]
+    violations: list[str]
 
     def note(self, *parts: object) -> None:
         """Record an event."""
 
-    def remember(self, line: str) -> None:
+    def log_detail(self, line: str) -> None:
         """Add a detail line to the full log."""
 
 
@@ -52,7 +52,7 @@ class CloudUnderTest(Protocol):
     """Cloud as seen by the test users, either simulated or with real processes."""
 
     @property
-    def world(self) -> Notes:
+    def world(self) -> RunLog:
         """Event log of the run."""
 
     def pick_endpoint(self, rng: random.Random) -> str:
@@ -68,7 +68,7 @@ class CloudUnderTest(Protocol):
 class Observer(Protocol):
     """Checker that compares API responses with the cloud's actual state."""
 
-    async def glance(self) -> list[str]:
+    async def check_invariants(self) -> list[str]:
         """Return the violations of the invariants that must always hold."""
 
     def record_deleted(self, name: str) -> None:
@@ -94,10 +94,10 @@ class Caller:
         project: str,
         rng: random.Random,
     ) -> None:
-        self.site, self.ledger, self.judge = site, ledger, judge
+        self.cloud, self.ledger, self.checker = site, ledger, judge
         self.project, self.rng = project, rng
 
-    async def ask(
+    async def request(
         self,
         service: str,
         method: str,
@@ -106,7 +106,7 @@ class Caller:
         headers: dict[str, str] | None = None,
     ) -> tuple[int, Any]:
         """Send a request and return its status and JSON, or (0, None) without a response."""
-        site = self.site
+        site = self.cloud
         endpoint = site.pick_endpoint(self.rng)
         sent = {"X-Auth-Token": site.token(self.project), **(headers or {})}
         if service in VERSION:
@@ -120,50 +120,50 @@ class Caller:
         self.ledger.answers[status] += 1
         site.world.note(method, service + path, status)
         if status >= 400:
-            site.world.remember(f"  {response_body}")
+            site.world.log_detail(f"  {response_body}")
         if status == 500:
-            self.say(f"answer 500: to {method} {service}{path}")
+            self.record_violation(f"answer 500: to {method} {service}{path}")
         return status, response_body
 
-    def by(self, project: str) -> dict[str, str]:
+    def headers_for(self, project: str) -> dict[str, str]:
         """Return the headers that authenticate a request as another project."""
-        return {"X-Auth-Token": self.site.token(project)}
+        return {"X-Auth-Token": self.cloud.token(project)}
 
-    def say(self, message: str) -> None:
+    def record_violation(self, message: str) -> None:
         """Record a violation, ignoring duplicates."""
-        wrong = self.site.world.wrong
+        wrong = self.cloud.world.violations
         if message not in wrong:
-            self.site.world.note("WRONG", message)
+            self.cloud.world.note("WRONG", message)
             wrong.append(message)
 
-    async def look(self) -> None:
+    async def check_invariants(self) -> None:
         """Check the invariants that must always hold and record any violations."""
-        for violation in await self.judge.glance():
-            self.say(violation)
+        for violation in await self.checker.check_invariants():
+            self.record_violation(violation)
 
-    async def make(self, kind: str, body: dict[str, Any]) -> str | None:
+    async def create(self, kind: str, body: dict[str, Any]) -> str | None:
         """Create a resource and return its ID, or None if the request did not succeed."""
         service, path = PATHS[kind]
         sent = body if service == "image" else {kind: body}
-        status, response = await self.ask(service, "POST", path, sent)
+        status, response = await self.request(service, "POST", path, sent)
         if not 200 <= status < 300:
             return None
         name = str((response if service == "image" else response[kind])["id"])
-        self.ledger.made[kind][name] = self.project
-        await self.look()
+        self.ledger.created[kind][name] = self.project
+        await self.check_invariants()
         return name
 
     async def remove(self, kind: str, name: str) -> int:
         """Request the deletion of a resource and return the HTTP status."""
         service, path = PATHS[kind]
-        self.ledger.leaving[name] += 1
-        status, _ = await self.ask(service, "DELETE", f"{path}/{name}")
+        self.ledger.deleting[name] += 1
+        status, _ = await self.request(service, "DELETE", f"{path}/{name}")
         if 200 <= status < 300:
-            self.ledger.gone.add(name)
-            self.judge.record_deleted(name)
-            await self.look()
+            self.ledger.deleted.add(name)
+            self.checker.record_deleted(name)
+            await self.check_invariants()
         elif 400 <= status < 500:
-            self.ledger.leaving[name] -= 1
+            self.ledger.deleting[name] -= 1
         return status
 
 
@@ -179,25 +179,25 @@ class User(Caller):
             act = self.rng.choices(acts, weights)[0]
             times = self.rng.randint(2, 3) if self.rng.random() < 0.2 else 1
             await asyncio.gather(*(act(self) for _ in range(times)))
-            await self.look()
+            await self.check_invariants()
             await asyncio.sleep(self.rng.choice(PAUSES_S) * self.rng.random())
 
-    def any(self, kind: str) -> str | None:
+    def pick(self, kind: str) -> str | None:
         """Return a random resource ID of this kind in the project, or None."""
-        resource_ids = self.ledger.own(kind, self.project)
+        resource_ids = self.ledger.active_resources(kind, self.project)
         return self.rng.choice(resource_ids) if resource_ids else None
 
     async def create_or_evict(self, kind: str, body: dict[str, Any]) -> str | None:
         """Create a resource, or delete one if the project has reached its limit."""
-        resource_ids = self.ledger.own(kind, self.project)
+        resource_ids = self.ledger.active_resources(kind, self.project)
         if len(resource_ids) < ENOUGH.get(kind, 3):
-            return await self.make(kind, body)
+            return await self.create(kind, body)
         await self.remove(kind, self.rng.choice(resource_ids))
         return None
 
     async def act_on(self, service: str, path: str, action: str, **values: Any) -> tuple[int, Any]:
         """POST an action to a resource's `/action` endpoint."""
-        return await self.ask(service, "POST", f"{path}/action", {action: values or None})
+        return await self.request(service, "POST", f"{path}/action", {action: values or None})
 
     # -- Volumes ----------------------------------------------------------------------------------
 
@@ -207,52 +207,54 @@ class User(Caller):
         draw = self.rng.random()
         if draw < 0.2:
             body["imageRef"] = self.given.image
-        elif draw < 0.4 and (pin := self.any("snapshot")):
+        elif draw < 0.4 and (pin := self.pick("snapshot")):
             body["snapshot_id"] = pin
-        elif draw < 0.5 and (source := self.any("volume")):
+        elif draw < 0.5 and (source := self.pick("volume")):
             body["source_volid"] = source
         await self.create_or_evict("volume", body)
 
     async def snapshot(self) -> None:
         """Snapshot a volume, even if it is in use."""
-        if volume := self.any("volume"):
+        if volume := self.pick("volume"):
             await self.create_or_evict("snapshot", {"volume_id": volume, "force": True})
 
     async def backup(self) -> None:
         """Create a backup, or restore one into a new volume."""
-        if (backup := self.any("backup")) and self.rng.random() < 0.4:
+        if (backup := self.pick("backup")) and self.rng.random() < 0.4:
             path = f"/backups/{backup}/restore"
-            status, response = await self.ask("volume", "POST", path, {"restore": {}})
+            status, response = await self.request("volume", "POST", path, {"restore": {}})
             if status == 202:
-                self.ledger.made["volume"][response["restore"]["volume_id"]] = self.project
-        elif volume := self.any("volume"):
+                self.ledger.created["volume"][response["restore"]["volume_id"]] = self.project
+        elif volume := self.pick("volume"):
             await self.create_or_evict("backup", {"volume_id": volume, "force": True})
 
-    async def hand_over(self) -> None:
+    async def transfer_volume(self) -> None:
         """Transfer a volume to the other project."""
-        if volume := self.any("volume"):
+        if volume := self.pick("volume"):
             offer = {"transfer": {"volume_id": volume}}
-            status, response = await self.ask("volume", "POST", "/volume-transfers", offer)
+            status, response = await self.request("volume", "POST", "/volume-transfers", offer)
             if status != 202:
                 return
             path = f"/volume-transfers/{response['transfer']['id']}"
             taker = "other" if self.project == "demo" else "demo"
             with_key = {"accept": {"auth_key": response["transfer"]["auth_key"]}}
-            status, _ = await self.ask("volume", "POST", f"{path}/accept", with_key, self.by(taker))
+            status, _ = await self.request(
+                "volume", "POST", f"{path}/accept", with_key, self.headers_for(taker)
+            )
             if status == 202:
-                self.ledger.made["volume"][volume] = taker
+                self.ledger.created["volume"][volume] = taker
             elif self.rng.random() < 0.7:
-                await self.ask("volume", "DELETE", path)
+                await self.request("volume", "DELETE", path)
 
     async def extend(self) -> None:
         """Grow a volume."""
-        if volume := self.any("volume"):
+        if volume := self.pick("volume"):
             size = self.rng.randint(2, 4)
             await self.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=size)
 
-    async def begin_again(self) -> None:
+    async def revert_or_reimage(self) -> None:
         """Revert or reimage a volume, which discards the data written to it."""
-        volume, pin = self.any("volume"), self.any("snapshot")
+        volume, pin = self.pick("volume"), self.pick("snapshot")
         if not volume:
             return
         before = self.ledger.written.pop(volume, None)
@@ -267,7 +269,7 @@ class User(Caller):
 
     async def image_of_volume(self) -> None:
         """Upload a volume as an image."""
-        if volume := self.any("volume"):
+        if volume := self.pick("volume"):
             image_options = {
                 "image_name": "of-volume",
                 "disk_format": "raw",
@@ -280,14 +282,14 @@ class User(Caller):
 
     def offer(self, image: str) -> None:
         """Record an accepted image, which the service may delete if its creation fails."""
-        self.ledger.made["image"][image] = self.project
+        self.ledger.created["image"][image] = self.project
         self.ledger.offered.add(image)
 
     async def image(self) -> None:
         """Create an image and upload its data."""
         body = {"name": "uploaded", "disk_format": "raw", "container_format": "bare"}
         if name := await self.create_or_evict("image", body):
-            await self.ask("image", "PUT", f"/images/{name}/file", b"x" * 9000, OCTETS)
+            await self.request("image", "PUT", f"/images/{name}/file", b"x" * 9000, OCTETS)
 
     # -- Ports and floating IPs -------------------------------------------------------------------
 
@@ -297,10 +299,10 @@ class User(Caller):
 
     async def floating(self) -> None:
         """Allocate, associate or disassociate a floating IP."""
-        address, port = self.any("floatingip"), self.any("port")
+        address, port = self.pick("floatingip"), self.pick("port")
         if address and self.rng.random() < 0.6:
             body = {"floatingip": {"port_id": port if self.rng.random() < 0.7 else None}}
-            await self.ask("network", "PUT", f"/floatingips/{address}", body)
+            await self.request("network", "PUT", f"/floatingips/{address}", body)
         else:
             await self.create_or_evict("floatingip", {"floating_network_id": self.given.outside})
 
@@ -309,10 +311,10 @@ class User(Caller):
     async def server(self) -> None:
         """Create a server from an image or a volume, on a network or a port."""
         body: dict[str, Any] = {"name": "s", "flavorRef": "a"}
-        port = self.any("port") if self.rng.random() < 0.5 else None
+        port = self.pick("port") if self.rng.random() < 0.5 else None
         body["networks"] = [{"port": port} if port else {"uuid": self.given.network}]
         volume, dies = None, self.rng.random() < 0.5
-        if self.rng.random() < 0.3 and (volume := self.any("volume")):
+        if self.rng.random() < 0.3 and (volume := self.pick("volume")):
             disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
             disk |= {"destination_type": "volume", "delete_on_termination": dies}
             body["block_device_mapping_v2"] = [disk]
@@ -320,56 +322,56 @@ class User(Caller):
             body["imageRef"] = self.given.image
         name = await self.create_or_evict("server", body)
         if volume and dies:
-            self._dies_with(volume, name)
+            self._mark_deleted_with(volume, name)
 
-    def _dies_with(self, volume: str, server: str | None) -> None:
+    def _mark_deleted_with(self, volume: str, server: str | None) -> None:
         """Record that deleting a server may delete a volume.
 
         A server with an unknown ID may exist and may be deleted at any time.
         """
-        self.ledger.dies_with.setdefault(volume, set()).add(server or "?")
-        self.ledger.leaving["?"] = 1
+        self.ledger.deleted_with.setdefault(volume, set()).add(server or "?")
+        self.ledger.deleting["?"] = 1
 
     async def attach(self) -> None:
         """Attach a random volume to a random server."""
-        server, volume, dies = self.any("server"), self.any("volume"), self.rng.random() < 0.4
+        server, volume, dies = self.pick("server"), self.pick("volume"), self.rng.random() < 0.4
         if server and volume:
             body = {"volumeId": volume, "delete_on_termination": dies}
             path = f"/servers/{server}/os-volume_attachments"
-            status, _ = await self.ask("compute", "POST", path, {"volumeAttachment": body})
+            status, _ = await self.request("compute", "POST", path, {"volumeAttachment": body})
             if dies and not 400 <= status < 500:
-                self._dies_with(volume, server)
+                self._mark_deleted_with(volume, server)
 
     async def detach(self) -> None:
         """Detach a random volume from a server."""
-        await self._take_off("os-volume_attachments", "volumeAttachments", "volumeId")
+        await self._detach_one("os-volume_attachments", "volumeAttachments", "volumeId")
 
     async def plug(self) -> None:
         """Attach an interface to a server, by port or by network."""
-        if server := self.any("server"):
-            port = self.any("port") if self.rng.random() < 0.6 else None
+        if server := self.pick("server"):
+            port = self.pick("port") if self.rng.random() < 0.6 else None
             body = {"port_id": port} if port else {"net_id": self.given.network}
             path = f"/servers/{server}/os-interface"
-            await self.ask("compute", "POST", path, {"interfaceAttachment": body})
+            await self.request("compute", "POST", path, {"interfaceAttachment": body})
 
     async def unplug(self) -> None:
         """Detach a random interface from a server."""
-        await self._take_off("os-interface", "interfaceAttachments", "port_id")
+        await self._detach_one("os-interface", "interfaceAttachments", "port_id")
 
-    async def _take_off(self, path: str, collection: str, key: str) -> None:
-        if server := self.any("server"):
+    async def _detach_one(self, path: str, collection: str, key: str) -> None:
+        if server := self.pick("server"):
             path = f"/servers/{server}/{path}"
-            status, response = await self.ask("compute", "GET", path)
+            status, response = await self.request("compute", "GET", path)
             if status == 200 and response[collection]:
                 name = self.rng.choice(response[collection])[key]
-                await self.ask("compute", "DELETE", f"{path}/{name}")
+                await self.request("compute", "DELETE", f"{path}/{name}")
 
     async def act(self) -> None:
         """Request a server action, usually one that the server's state allows."""
-        server = self.any("server")
+        server = self.pick("server")
         if not server:
             return
-        status, response = await self.ask("compute", "GET", f"/servers/{server}")
+        status, response = await self.request("compute", "GET", f"/servers/{server}")
         if status != 200:
             return
         state = response["server"]["OS-EXT-STS:vm_state"]
@@ -385,15 +387,15 @@ class User(Caller):
 
     async def move(self) -> None:
         """Live-migrate or cold-migrate a server as an administrator."""
-        if server := self.any("server"):
+        if server := self.pick("server"):
             live = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
             action = live if self.rng.random() < 0.5 else {"migrate": None}
             path = f"/servers/{server}/action"
-            await self.ask("compute", "POST", path, action, self.by("admin"))
+            await self.request("compute", "POST", path, action, self.headers_for("admin"))
 
     async def image_of_server(self) -> None:
         """Create an image of a server's root disk, or snapshots of its volumes."""
-        if server := self.any("server"):
+        if server := self.pick("server"):
             path, image_options = f"/servers/{server}", {"name": "of-server"}
             status, response = await self.act_on("compute", path, "createImage", **image_options)
             if status == 202 and response:
@@ -401,13 +403,13 @@ class User(Caller):
 
     async def write(self) -> None:
         """Make every guest write to each of its disks, and record the data."""
-        async for volume, mark in self.site.write_disks(self.rng):
+        async for volume, mark in self.cloud.write_disks(self.rng):
             self.ledger.written[volume] = mark
 
     async def drop(self) -> None:
         """Delete a random resource of a random kind."""
         kind = self.rng.choice(list(PATHS))
-        if name := self.any(kind):
+        if name := self.pick(kind):
             await self.remove(kind, name)
 
 
@@ -422,9 +424,9 @@ ACTS: tuple[tuple[Callable[[User], Awaitable[None]], int], ...] = (
     (User.volume, 10),
     (User.snapshot, 6),
     (User.backup, 2),
-    (User.hand_over, 3),
+    (User.transfer_volume, 3),
     (User.extend, 2),
-    (User.begin_again, 4),
+    (User.revert_or_reimage, 4),
     (User.image_of_volume, 3),
     (User.image, 2),
     (User.port, 5),

@@ -17,7 +17,7 @@ from sim.plane.loop import ProcessLoop
 from sim.plane.net import ProcessNet
 
 
-class Death(NamedTuple):
+class ScheduledKill(NamedTuple):
     """Scheduled kill at a process's commit with this number.
 
     The process dies after the commit if `kept` is true, and before it otherwise.
@@ -35,17 +35,17 @@ class World:
         self.net = ProcessNet(loop, rng, faults.network)
         self.faults = faults
         self.commits: Counter[str] = Counter()  # Commit counts by process.
-        self.deaths: dict[str, Death] = {}  # Scheduled kills by process.
+        self.deaths: dict[str, ScheduledKill] = {}  # Scheduled kills by process.
         self.slow: dict[
             str, float
         ] = {}  # Extra seconds for the next call whose name contains the key.
         self.trace = xxhash.xxh3_128()
         self.log: list[str] | None = None
         # Violations of invariants that must hold even transiently.
-        self.wrong: list[str] = []
+        self.violations: list[str] = []
         self._connections: dict[str, list[Connection]] = {}
 
-    def become(self, faults: Faults) -> None:
+    def set_faults(self, faults: Faults) -> None:
         """Switch to new fault settings."""
         self.faults, self.net.faults = faults, faults.network
 
@@ -53,9 +53,9 @@ class World:
         """Add an event to the trace, which is used to compare two runs of a seed."""
         line = f"{self.loop.now:.6f} {NODE.get()} " + " ".join(map(str, parts))
         self.trace.update(line.encode())
-        self.remember(line)
+        self.log_detail(line)
 
-    def remember(self, line: str) -> None:
+    def log_detail(self, line: str) -> None:
         """Add a line to the readable log, if logging is enabled."""
         if self.log is not None:
             self.log.append(line)
