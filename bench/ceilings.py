@@ -20,10 +20,10 @@ import uvloop
 import xxhash
 
 from bench import load
-from bench.client import S3Client
-from bench.connection import Failed, Response
 from bench.figure import MIB, Ceilings
 from bench.peer_swift import free_ports
+from cli.object_client.clients import S3Client
+from cli.object_client.connection import Failed, Response
 
 BLOCK = 4096
 BLOCKS_PER_SYNC = 64

@@ -17,10 +17,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.connection import Failed, Pool, Response
 from bench.load import Tally, run
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
+from cli.object_client.connection import Failed, Pool, Response
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring

@@ -22,8 +22,8 @@ import requests
 from locust import FastHttpUser, constant, task
 
 from bench.key import KEY_COUNT, key_body, key_name
-from bench.sign import EMPTY_SHA256, Signer, encode_query
 from bench.zipf import Zipf
+from cli.object_client.sign import EMPTY_SHA256, Signer, encode_query
 
 CONTAINER = os.environ["BENCH_CONTAINER"]
 ENDPOINT = os.environ["AWS_ENDPOINT_URL"]

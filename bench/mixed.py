@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench import load
-from bench.client import Client
-from bench.connection import Failed, Response
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.object import remove
 from bench.target import Target
 from cli.cloud.env import local_variables
+from cli.object_client.clients import Client
+from cli.object_client.connection import Failed, Response
 from core.errors import failure_reason
 from core.installation import Installation
 

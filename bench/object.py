@@ -15,7 +15,6 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 from bench import load
-from bench.connection import Response
 from bench.figure import (
     DELETE,
     GET,
@@ -37,6 +36,7 @@ from bench.load import Tally
 from bench.quantile import percentiles_ms
 from bench.target import Target
 from bench.work import ListingWork, SmallWork, StreamWork, Work
+from cli.object_client.connection import Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
 CONNECTIONS = (1, 16)

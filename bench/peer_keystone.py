@@ -18,9 +18,9 @@ import sys
 import time
 from pathlib import Path
 
-from bench.connection import Failed
 from bench.peer import Peer
 from bench.peer_swift import free_ports, owner, signal_group
+from cli.object_client.connection import Failed
 from core.errors import failure_reason
 
 PACKAGES = ("keystone==30.0.0", "uwsgi")

@@ -20,8 +20,8 @@ import sys
 import time
 from pathlib import Path
 
-from bench.connection import Failed
 from bench.peer import Peer
+from cli.object_client.connection import Failed
 from core.errors import failure_reason
 
 DISTRIBUTION = "swift==2.38.3"

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.client import Client, S3Client, SwiftClient
-from bench.connection import Failed
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
 from cli.cloud.env import local_variables
 from cli.locate_data_dir import environment_for
+from cli.object_client.clients import Client, S3Client, SwiftClient
+from cli.object_client.connection import Failed
 from core.installation import Installation
 
 S3, SWIFT = "s3", "swift"

@@ -16,7 +16,6 @@ from itertools import count, repeat
 from typing import Protocol
 
 from bench import load
-from bench.connection import Failed, Response
 from bench.figure import (
     DELETE,
     GET,
@@ -30,6 +29,7 @@ from bench.figure import (
 )
 from bench.load import Tally
 from bench.target import Target
+from cli.object_client.connection import Failed, Response
 
 COMPARED_BYTES_MAX = 64 * 1024  # Of larger bodies, only one in COMPARED_EVERY is compared.
 COMPARED_EVERY = 8

@@ -43,11 +43,14 @@ COMMANDS = {
     "usage": ("cli.services.usage", "Report monthly resource usage and cost by project."),
     "why": ("cli.cluster.why", "Explain object placement, scheduling and authorization."),
     "check": (
-        "cli.testing.check",
+        "sim.commands.check",
         "Run consistency checks and fault-injection tests.",
     ),
-    "sim": ("cli.testing.sim", "Run deterministic simulations of storage or the control plane."),
-    "bench": ("cli.testing.bench", "Run load benchmarks."),
+    "sim": (
+        "sim.commands.simulate",
+        "Run deterministic simulations of storage or the control plane.",
+    ),
+    "bench": ("bench.command", "Run load benchmarks."),
 }
 
 SECTIONS = {

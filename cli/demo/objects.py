@@ -26,7 +26,6 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from apid.operate.processes import processes
-from bench.client import Failed, Response, S3Client, SwiftClient
 from cli.cloud import compute_prerequisites
 from cli.cloud.console import link_to_console
 from cli.cloud.env import local_variables
@@ -45,6 +44,7 @@ from cli.cloud.up import (
 )
 from cli.demo.server import show_server
 from cli.demo.stack import show_stack
+from cli.object_client.clients import Failed, Response, S3Client, SwiftClient
 from cli.options import data_option
 from core.errors import Corrupt, Refused, RingstackError
 from core.installation import Installation

@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from bench.client import S3Client
+from cli.object_client.clients import S3Client
 from core.errors import RingstackError, Unavailable
 from sim import linearizability as judge
 from sim.chaos.cluster import Health, LiveCluster

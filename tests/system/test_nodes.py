@@ -14,9 +14,9 @@ import pytest
 from cli.api_client import OpenStack
 from cli.api_client import until as appears
 from cli.cluster.node import servers_on
-from cli.testing.check_plane import process
 from core.auth import keyring
 from core.installation import Installation
+from sim.commands.check_plane import process
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.swift import Swift
 

@@ -4,8 +4,8 @@ import asyncio
 from itertools import count
 
 from bench import load
-from bench.connection import Answer, Failed
 from bench.load import FAILURES_IN_A_ROW_MAX
+from cli.object_client.connection import Answer, Failed
 
 GOOD = Answer(200, b"", b"")
 

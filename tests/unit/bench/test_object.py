@@ -5,11 +5,11 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from bench.connection import Failed
+from bench.command import CHOICES, bench
 from bench.object import OPERATIONS, SIZES
 from bench.target import target_of_endpoint
 from cli.main import main
-from cli.testing.bench import CHOICES, bench
+from cli.object_client.connection import Failed
 
 
 @pytest.mark.parametrize(

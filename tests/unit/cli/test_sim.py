@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from cli.testing.sim import outcomes, replay_command
+from sim.commands.simulate import outcomes, replay_command
 
 
 def test_replay_command_includes_the_mutants() -> None:

@@ -9,7 +9,7 @@ from botocore.credentials import Credentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bench.sign import EMPTY_SHA256, Signer, encode_path, encode_query
+from cli.object_client.sign import EMPTY_SHA256, Signer, encode_path, encode_query
 
 HOST = "127.0.0.1:8080"
 TEXT = st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=30)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from bench.client import Failed, S3Client, SwiftClient
-from bench.connection import Pool
+from cli.object_client.clients import Failed, S3Client, SwiftClient
+from cli.object_client.connection import Pool
 from tests.unit.bench.serving import answer, head_of, serving
 
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from bench.response import BadResponse, ResponseParser, header_fields
+from cli.object_client.response import BadResponse, ResponseParser, header_fields
 
 BODIES = st.binary(max_size=2000)
 COUNTED, CHUNKED, ENDLESS = "counted", "chunked", "endless"

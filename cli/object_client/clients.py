@@ -23,8 +23,8 @@ from urllib.parse import quote, urlsplit
 
 from lxml import etree
 
-from bench.connection import Body, Download, Failed, Pool, Response
-from bench.sign import EMPTY_SHA256, UNSIGNED_PAYLOAD, Signer, encode_path, encode_query
+from cli.object_client.connection import Body, Download, Failed, Pool, Response
+from cli.object_client.sign import EMPTY_SHA256, UNSIGNED_PAYLOAD, Signer, encode_path, encode_query
 
 __all__ = ["Client", "Download", "Failed", "Listed", "Response", "S3Client", "SwiftClient"]
 

@@ -72,7 +72,7 @@ def sim(
     if broken - (PLANE_MUTANTS if plane else MUTANTS).keys():
         raise click.UsageError(f"{mutant} is not a mutant of this simulation: see --control-plane")
     if plane:
-        from cli.testing.sim_plane import run
+        from sim.commands.simulate_plane import run
 
         numbers = [seed] if seed is not None else list(range(first, first + (seeds or 20)))
         status = run(numbers, story, broken, calm=calm, nodes=nodes, log=log, as_json=as_json)

@@ -23,9 +23,9 @@ import msgspec
 
 from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
+from cli.cloud.check import check_twice
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
-from cli.testing.check_cloud import check_twice
 from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
 from core.runtime.parent_death import PARENT

@@ -21,12 +21,10 @@ import msgspec
 
 from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
+from cli.cloud.check import cloud
 from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
-from cli.testing.block_crash import block_crash
-from cli.testing.check_cloud import cloud
-from cli.testing.check_plane import plane
 from core.installation import Installation
 from sim import history as h
 from sim import linearizability as judge
@@ -35,6 +33,8 @@ from sim.chaos import versions as live_versions
 from sim.chaos.faults import KINDS as TROUBLE_KINDS
 from sim.chaos.nemesis import KINDS, PARTITION, LiveNemesis, Partition
 from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
+from sim.commands.block_crash import block_crash
+from sim.commands.check_plane import plane
 from sim.history import History
 
 if TYPE_CHECKING:
@@ -388,7 +388,7 @@ async def run_clients(
 
 async def create_test_container(endpoints: Endpoints) -> None:
     """Create the container that the test uses."""
-    from bench.client import S3Client
+    from cli.object_client.clients import S3Client
 
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
-from bench.response import BadResponse, ResponseParser, header_fields
+from cli.object_client.response import BadResponse, ResponseParser, header_fields
 from core.errors import RingstackError, describe
 
 Body = bytes | AsyncIterator[bytes] | Iterable[bytes]

@@ -1,1 +1,0 @@
-"""Developer commands: checks, fault tests, simulation and benchmarks."""
