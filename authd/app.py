@@ -22,7 +22,8 @@ from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
 from core.env import Env
-from core.sql.database import Database, migrate
+from core.sql.database import Database
+from core.sql.schema_upgrade import migrate
 
 PREFIX = "/identity"
 TYPE = "identity"

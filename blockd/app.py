@@ -18,7 +18,7 @@ from core.api.fault import Fault
 from core.api.route import Route, RouteTable
 from core.http.server import Request, Response
 from core.sql.callbacks import Event
-from core.sql.database import migrate
+from core.sql.schema_upgrade import migrate
 
 __all__ = ["PREFIX", "create_app", "prepare", "routes_of", "worker_of"]
 

@@ -18,7 +18,8 @@ from core.env import Env
 from core.http.server import Request, Response
 from core.jobs.worker import Worker
 from core.sql.callbacks import Callbacks
-from core.sql.database import Database, migrate
+from core.sql.database import Database
+from core.sql.schema_upgrade import migrate
 from imaged import settings
 from imaged.api.data import Data
 from imaged.api.definitions import MetadefTags, Objects, Properties

@@ -6,7 +6,7 @@ from typing import Any
 
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import Route, RouteTable
-from core.sql.database import migrate
+from core.sql.schema_upgrade import migrate
 from networkd.api.address_groups import AddressGroups
 from networkd.api.agents import Agents
 from networkd.api.discovery import Discovery

@@ -11,15 +11,26 @@ import asyncio
 import contextvars
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from core.errors import Bug
 
-if TYPE_CHECKING:
-    from sim.net import Net
-
 LEFT_S = 90.0  # Virtual seconds allowed for cancelled tasks to finish.
 NODE: contextvars.ContextVar[str] = contextvars.ContextVar("node", default="harness")
+
+
+class Network(Protocol):
+    """The simulated network behind the loop's servers and connections."""
+
+    delivered: int
+
+    def listen(self, node: str, factory: Callable[[], Any], host: str, port: int) -> object:
+        """Register a node's listening server and return its handle."""
+
+    async def connect(
+        self, node: str, factory: Callable[[], Any], host: str, port: int
+    ) -> tuple[asyncio.BaseTransport, Any]:
+        """Open a connection and return its transport and protocol."""
 
 
 class _NoSelector(selectors._BaseSelectorImpl):
@@ -41,7 +52,7 @@ class SimLoop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         self.now = 1_000.0
-        self.net: Net | None = None
+        self.net: Network | None = None
         self.tasks_of: dict[str, dict[asyncio.Task[Any], None]] = {}
         self.failures: list[str] = []
         super().__init__(_NoSelector(self))

@@ -8,8 +8,9 @@ it accepts writes. The other devices of its process are unaffected.
 from __future__ import annotations
 
 import asyncio
+import random
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from core.errors import Corrupt, Unavailable
 from objectd.acceptor import RANGE_END
@@ -26,10 +27,10 @@ from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
 from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
+from sim.faults import Faults
+from sim.loop import SimLoop
 from sim.mutant_classes import BROKEN_ACCEPTORS, BROKEN_DEVICES
-
-if TYPE_CHECKING:
-    from sim.cluster import SimCluster
+from sim.net import Net
 
 KEY = b"simulated installation key......"
 PORT = 7000
@@ -40,6 +41,27 @@ COMMIT_S = 0.3
 OPEN_S = 0.3
 SCRUB_S = 0.7
 SCRUB_BYTES_S = 1e9
+
+
+class Cluster(Protocol):
+    """The parts of `sim.cluster.SimCluster` that storage processes and devices use."""
+
+    loop: SimLoop
+    net: Net
+    faults: Faults
+    broken: frozenset[str]
+    forgotten: list[str]
+    nodes: list[ObjectNode]
+
+    @property
+    def newest(self) -> Epoch:
+        """The newest ring epoch."""
+
+    def fork_rng(self) -> random.Random:
+        """Return an independent random generator for one component."""
+
+    def draw_skew_us(self) -> int:
+        """Return a random clock skew for one process, in microseconds."""
 
 
 class Machine:
@@ -57,7 +79,7 @@ class Machine:
 class ObjectProcess:
     """Simulated objectd process and the devices that it serves."""
 
-    def __init__(self, cluster: SimCluster, name: str, machine: Machine) -> None:
+    def __init__(self, cluster: Cluster, name: str, machine: Machine) -> None:
         self._cluster = cluster
         self.name = name
         self.machine = machine
@@ -121,7 +143,7 @@ def registers_of(device: Device) -> dict[bytes, bytes]:
 class ObjectNode:
     """One simulated device: its disk state and its open and close logic."""
 
-    def __init__(self, cluster: SimCluster, number: int, process: ObjectProcess) -> None:
+    def __init__(self, cluster: Cluster, number: int, process: ObjectProcess) -> None:
         self._cluster = cluster
         self.number = number
         self.name = f"o{number}"

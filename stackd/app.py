@@ -7,7 +7,7 @@ from functools import partial
 from core.api import query_protocol
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import PUBLIC, Route, RouteTable
-from core.sql.database import migrate
+from core.sql.schema_upgrade import migrate
 from stackd.api.configs import Configs
 from stackd.api.deployments import Deployments
 from stackd.api.discovery import Discovery

@@ -4,7 +4,7 @@
 service (such as `authd`) to its current tables. Review the result, because it covers columns and
 constraints but not data changes. Then update the service's HEAD.
 
-This module is expensive to import, so `core.sql.database` imports it only when a migration is
+This module is expensive to import, so `core.sql.schema_upgrade` imports it only when a migration is
 needed.
 """
 

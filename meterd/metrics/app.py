@@ -13,7 +13,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Handler, Route, RouteTable
 from core.http.server import Request, Response
-from core.sql.database import migrate
+from core.sql.schema_upgrade import migrate
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
 from meterd.collection.traffic import TrafficCalls

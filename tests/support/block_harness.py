@@ -33,7 +33,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.http.server import Request
 from core.sql import rows
 from core.sql.callbacks import Callbacks
-from core.sql.database import migrate
+from core.sql.schema_upgrade import migrate
 from imaged.app import create_service, open_library
 from imaged.content import Contents
 from imaged.db import images

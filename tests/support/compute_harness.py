@@ -50,7 +50,8 @@ from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import caller_of, request_of
 from core.sql import rows
 from core.sql.callbacks import Callbacks
-from core.sql.database import Connection, Database, migrate
+from core.sql.database import Connection, Database
+from core.sql.schema_upgrade import migrate
 from tests.support.compute_dependencies import IMAGE, NETWORK, Images, Networks, Volumes
 from tests.support.databases import opened
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of

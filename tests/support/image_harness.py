@@ -26,7 +26,8 @@ from core.http.server import Request
 from core.jobs.worker import Worker
 from core.sql import rows
 from core.sql.callbacks import Callbacks
-from core.sql.database import Database, migrate
+from core.sql.database import Database
+from core.sql.schema_upgrade import migrate
 from imaged.app import create_service, open_library
 from imaged.db import images
 from imaged.service import Service

@@ -13,7 +13,8 @@ from blockd.migrations import SCHEMA
 from core.errors import Full, Unavailable
 from core.sql import rows
 from core.sql.clock import Clock
-from core.sql.database import SERVER_US, Changes, Connection, Database, changed, migrate
+from core.sql.database import SERVER_US, Changes, Connection, Database, changed
+from core.sql.schema_upgrade import migrate
 from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
 from tests.support.databases import opened

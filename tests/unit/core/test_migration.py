@@ -17,8 +17,9 @@ from authd.migrations import SCHEMA as IDENTITY
 from blockd.migrations import SCHEMA as BLOCK
 from computed.migrations import SCHEMA as COMPUTE
 from core.errors import Refused
-from core.sql.database import Database, Schema, migrate
+from core.sql.database import Database, Schema
 from core.sql.migration import config_of, draft, migrate_fully
+from core.sql.schema_upgrade import migrate
 from imaged.migrations import SCHEMA as IMAGE
 from meterd.migrations import SCHEMA as TELEMETRY
 from networkd.migrations import SCHEMA as NETWORK
