@@ -23,8 +23,8 @@ COMMANDS = {
     "env": ("cli.cloud.env", "Print credentials for the openstack, aws and swift clients."),
     "console": ("cli.cloud.console", "Print a single-use login link for the web console."),
     "password": ("cli.cloud.password", "Reset the administrator password."),
-    "keys": ("cli.services.token_keys", "List and rotate token encryption keys."),
-    "key": ("cli.services.encryption_keys", "Manage master keys for object encryption."),
+    "token-key": ("cli.services.token_keys", "List and rotate token encryption keys."),
+    "encryption-key": ("cli.services.encryption_keys", "Manage master keys for object encryption."),
     "logs": ("cli.cloud.logs", "Show recent log lines of the daemons."),
     "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
     "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
@@ -56,7 +56,7 @@ COMMANDS = {
 SECTIONS = {
     "Cloud": ("up", "down", "status", "env", "console", "password", "logs", "doctor", "demo"),
     "Cluster and storage": ("node", "ring", "fsck", "scrub", "sweep", "why"),
-    "Services": ("image", "volume", "nat", "key", "keys", "meter", "usage"),
+    "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
     "Developer tools": ("check", "sim", "bench"),
 }
 
@@ -108,7 +108,7 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         module = importlib.import_module(COMMANDS[cmd_name][0])
-        command: click.Command = getattr(module, cmd_name)
+        command: click.Command = getattr(module, cmd_name.replace("-", "_"))
         add_examples(command, cmd_name)
         return command
 

@@ -76,7 +76,7 @@ class RingApi:
             Route("GET", f"{top}/plan", rules.READ, self.plan),
             Route("DELETE", f"{top}/plan", stage, self.discard_staged, 204),
             Route("POST", f"{top}/apply", apply, self.apply, 202, APPLY_SCHEMA),
-            Route("POST", f"{top}/turn-back", apply, self.abort, 202),
+            Route("POST", f"{top}/abort", apply, self.abort, 202),
             Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLE_SCHEMA),
         ]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from core.auth.policy import Rule
 
 ADMIN = "rule:context_is_admin"
-READ = "operate:look"
+READ = "operate:read"
 STAGE = "operate:stage_ring"
 APPLY = "operate:apply_ring"
 WHY = "operate:why"

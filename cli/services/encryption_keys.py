@@ -1,4 +1,4 @@
-"""The `ringstack key` commands for the master keys of encrypted objects.
+"""The `ringstack encryption-key` commands for the master keys of encrypted objects.
 
 They manage the cloud's default key and named keys, which are S3's KMS keys.
 """
@@ -37,12 +37,12 @@ class Row(NamedTuple):
     created: str  # Creation time of the version that currently encrypts.
 
 
-@click.group()
-def key() -> None:
+@click.group("encryption-key")
+def encryption_key() -> None:
     """Manage master keys for object encryption (SSE-S3 and SSE-KMS)."""
 
 
-@key.command()
+@encryption_key.command()
 @data_option
 @click.argument("name")
 def create(data: Path, name: str) -> None:
@@ -51,7 +51,7 @@ def create(data: Path, name: str) -> None:
     click.echo(f"key {name} is ready to use")
 
 
-@key.command()
+@encryption_key.command()
 @data_option
 @click.argument("name", default=DEFAULT)
 def rotate(data: Path, name: str) -> None:
@@ -73,7 +73,7 @@ def rotate(data: Path, name: str) -> None:
     )
 
 
-@key.command()
+@encryption_key.command()
 @data_option
 @click.argument("name")
 def disable(data: Path, name: str) -> None:
@@ -82,7 +82,7 @@ def disable(data: Path, name: str) -> None:
     click.echo(f"key {name} is disabled")
 
 
-@key.command()
+@encryption_key.command()
 @data_option
 @click.argument("name")
 def enable(data: Path, name: str) -> None:
@@ -91,7 +91,7 @@ def enable(data: Path, name: str) -> None:
     click.echo(f"key {name} is enabled")
 
 
-@key.command("list")
+@encryption_key.command("list")
 @data_option
 @json_option
 def show(data: Path, *, as_json: bool) -> None:

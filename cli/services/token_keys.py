@@ -1,4 +1,4 @@
-"""The `ringstack keys` commands, which list and rotate token encryption keys."""
+"""The `ringstack token-key` commands, which list and rotate token encryption keys."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from core.installation import Installation
 from core.real import RealEnv
 
 
-@click.group()
-def keys() -> None:
+@click.group("token-key")
+def token_key() -> None:
     """List and rotate token encryption keys."""
 
 
-@keys.command()
+@token_key.command()
 @data_option
 @click.option(
     "--keep",
@@ -52,7 +52,7 @@ def require_primary_for_keys(installation: Installation) -> None:
         require_primary(installation)
 
 
-@keys.command("list")
+@token_key.command("list")
 @data_option
 @json_option
 def show(data: Path, *, as_json: bool) -> None:

@@ -42,8 +42,8 @@ class Row(NamedTuple):
 class LiveVersionClient:
     """Versioning test client with an S3 and a Swift connection.
 
-    `violations` lists invalid responses. `ids` maps (name, ETag) to a version ID and is shared by all
-    clients.
+    `violations` lists invalid responses. `ids` maps (name, ETag) to a version ID and is shared by
+    all clients.
     """
 
     def __init__(

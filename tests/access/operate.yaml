@@ -3,6 +3,6 @@
 - DELETE /v1/ring/devices/0:
 - POST /v1/ring/devices/0/replace: {accept_loss: true}
 - POST /v1/ring/apply: {staged: []}
-- POST /v1/ring/turn-back:
+- POST /v1/ring/abort:
 - PUT /v1/ring/throttle: {throttle: {paused: true}}
 - DELETE /v1/ring/plan:

@@ -184,11 +184,11 @@ def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(cloud: Runni
         ]
 
     for _ in range(2):
-        cloud.command("keys", "rotate")
+        cloud.command("token-key", "rotate")
     assert all(status < 300 for status in statuses())
     assert login(cloud).status_code == 201
     for _ in range(2):
-        cloud.command("keys", "rotate")
+        cloud.command("token-key", "rotate")
     rotated = time.monotonic()
     while statuses() != [401, 401]:
         assert time.monotonic() - rotated < 5

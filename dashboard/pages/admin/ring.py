@@ -19,7 +19,7 @@ SLICES = 256
 STEERS: dict[str, tuple[str, str, Any]] = {
     "pause": ("PUT", "/ring/throttle", {"throttle": {"paused": True}}),
     "resume": ("PUT", "/ring/throttle", {"throttle": {"paused": False}}),
-    "back": ("POST", "/ring/turn-back", None),
+    "back": ("POST", "/ring/abort", None),
     "forget": ("DELETE", "/ring/plan", None),
 }
 

@@ -165,7 +165,7 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
         assert change["paused"]
         assert ring["places"]["next"]
         assert sum(device["leaving"] for device in ring["devices"]) == goal.planned_parts
-        assert (await site.call("POST", "/v1/ring/turn-back")).status == 202
+        assert (await site.call("POST", "/v1/ring/abort")).status == 202
         assert (await site.get("/v1/ring"))["ring"]["change"]["back"]
 
     on_cluster(tmp_path, work)

@@ -1,4 +1,4 @@
-"""Tests of `ringstack key`. The master key works offline; named keys need a running cloud."""
+"""Tests of `ringstack encryption-key`. Only named keys need a running cloud."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_rotation_keeps_all_key_versions(cloud: Installation) -> None:
     """Objects encrypted with any version must remain readable."""
     keyring.create(cloud.object_keys, RealEnv())
     for _ in range(8):
-        result = CliRunner().invoke(main, ["key", "rotate", "--data", str(cloud.data)])
+        result = CliRunner().invoke(main, ["encryption-key", "rotate", "--data", str(cloud.data)])
         assert result.exit_code == 0, result.output
     assert "version 9" in result.output
     assert sorted(keyring.numbered(cloud.object_keys)) == list(range(10))
@@ -35,13 +35,13 @@ def test_rotation_keeps_all_key_versions(cloud: Installation) -> None:
 
 def test_rotate_does_not_create_keys_on_a_node_without_any(cloud: Installation) -> None:
     """New keys could not decrypt the objects that other nodes encrypted."""
-    result = CliRunner().invoke(main, ["key", "rotate", "--data", str(cloud.data)])
+    result = CliRunner().invoke(main, ["encryption-key", "rotate", "--data", str(cloud.data)])
     assert result.exit_code == 1
     assert not cloud.object_keys.exists()
 
 
 def test_named_keys_need_a_running_cloud(cloud: Installation) -> None:
     """Named keys are stored in the cloud's object store."""
-    result = CliRunner().invoke(main, ["key", "create", "k", "--data", str(cloud.data)])
+    result = CliRunner().invoke(main, ["encryption-key", "create", "k", "--data", str(cloud.data)])
     assert result.exit_code == 1
     assert "not running" in result.output

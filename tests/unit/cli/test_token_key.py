@@ -1,4 +1,4 @@
-"""Tests of `ringstack keys`, which rotates and lists token keys."""
+"""Tests of `ringstack token-key`, which rotates and lists token keys."""
 
 from __future__ import annotations
 
@@ -28,23 +28,23 @@ def test_keys_rotate_and_are_listed(tmp_path: Path) -> None:
     )  # fmt: skip
     keyring.create(cloud.keys, RealEnv())
     data = ("--data", str(cloud.data))
-    assert "key 2 now encrypts tokens; 3 keys are retained" in run("keys", "rotate", *data)
-    rows = json.loads(run("keys", "list", "--json", *data))
+    assert "key 2 now encrypts tokens; 3 keys are retained" in run("token-key", "rotate", *data)
+    rows = json.loads(run("token-key", "list", "--json", *data))
     assert [(row["number"], row["role"]) for row in rows] == [
         (0, "staged"),
         (1, "secondary"),
         (2, "primary"),
     ]
-    listing = run("keys", "list", *data)
+    listing = run("token-key", "list", *data)
     for path in keyring.numbered(cloud.keys).values():
         assert path.read_text().strip() not in listing
     for _ in range(5):
-        run("keys", "rotate", "--keep", "3", *data)
+        run("token-key", "rotate", "--keep", "3", *data)
     assert sorted(keyring.numbered(cloud.keys)) == [0, 6, 7]
 
 
 def test_rotate_without_a_cloud_fails(tmp_path: Path) -> None:
     """No directory is created."""
-    result = CliRunner().invoke(main, ["keys", "rotate", "--data", str(tmp_path / "none")])
+    result = CliRunner().invoke(main, ["token-key", "rotate", "--data", str(tmp_path / "none")])
     assert result.exit_code == 1
     assert not (tmp_path / "none").exists()
