@@ -53,7 +53,7 @@ TWIN = re.compile(r"(/v[0-9.]+)/\{\w+\}")
 # Some services return 400 if the body, and not the path, names another project's resource.
 FOREIGN = re.compile(
     "other than the authenticated project|could not be found|unable to access requested image"
-    "|token has no project|without a project|images: status 403|with invalid auth key"
+    "|token has no project|token is not project-scoped|images: status 403|with invalid auth key"
 )
 NO_ROUTE = "The resource could not be found."
 

@@ -98,7 +98,7 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
         assert [row["up"] for row in nodes(gamma).values()] == [True] * 3
         for path in keyring.numbered(Installation(beta.data).object_keys).values():
             path.unlink()  # Simulate a cluster that predates object encryption.
-        assert "ask node alpha" in refused(beta, "encryption-key", "rotate")
+        assert "use node alpha" in refused(beta, "encryption-key", "rotate")
         keeper.command("encryption-key", "rotate")
         keeper.command("token-key", "rotate")
         for cloud in (beta, gamma):
