@@ -219,9 +219,9 @@ def test_joining_node_may_only_fetch_ca_and_join(pair: Pair) -> None:
         open_context = context(pair, certificate=False)
         async with noded(pair.alpha):
             for operation in (
-                wire.STANDING,
+                wire.STATUS,
                 wire.EPOCH,
-                wire.ROSTER,
+                wire.MEMBERSHIP,
                 wire.TOKEN,
                 wire.REPAIR,
                 99,
@@ -336,7 +336,7 @@ def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
             for change in changes:
                 store.write(change.epoch)
             for _ in range(100):
-                await spread.once()
+                await spread.poll_once()
                 if trust.roster().member("gamma") and RingStore(pair.beta.ring).numbers()[-1] > 1:
                     break
                 await asyncio.sleep(0.02)
@@ -344,12 +344,12 @@ def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
             assert newest is not None
             assert newest.number == changes[-1].epoch.number
             assert [epoch.number for epoch in announced] == [newest.number]
-            assert trust.roster() == primary.roster_of(pair.alpha)
+            assert trust.roster() == primary.membership_of(pair.alpha)
             spread.close()
             await asyncio.sleep(0.01)
 
     asyncio.run(work())
-    assert primary.roster_of(gamma).version == primary.roster_of(pair.alpha).version
+    assert primary.membership_of(gamma).version == primary.membership_of(pair.alpha).version
 
 
 def test_gossip_retries_after_disk_error(pair: Pair) -> None:
@@ -364,12 +364,12 @@ def test_gossip_retries_after_disk_error(pair: Pair) -> None:
     async def work() -> None:
         async with noded(pair.alpha):
             spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
-            await spread.once()
+            await spread.poll_once()
             (link,) = spread._links.values()
             assert await link.wait_up(10)
-            await spread.once()
+            await spread.poll_once()
             in_the_way.rmdir()
-            await spread.once()
+            await spread.poll_once()
             assert RingStore(pair.beta.ring).numbers()[-1] == current.number + 1
             spread.close()
             await asyncio.sleep(0.01)
@@ -384,7 +384,7 @@ def test_node_at_primary_address_cannot_impersonate_primary(pair: Pair, tmp_path
     for directory in (pair.alpha.keys, pair.alpha.object_keys):
         keyring.create(directory, env)
     for node in (pair.beta, gamma):
-        SharedKeys(node).take(SharedKeys(pair.alpha).read(), is_keeper=False)
+        SharedKeys(node).merge(SharedKeys(pair.alpha).read(), is_keeper=False)
     (pair.beta.identity / ROSTER).write_bytes((gamma.identity / ROSTER).read_bytes())
     primary.remove(pair.alpha, "beta", lost=True)
     keyring.rotate(pair.beta.keys, env, 1)
@@ -396,7 +396,7 @@ def test_node_at_primary_address_cannot_impersonate_primary(pair: Pair, tmp_path
         async with noded(pair.beta):
             spread = Gossip(env, gamma, Trust(gamma.identity), lambda _: None)
             for _ in range(3):
-                await spread.once()
+                await spread.poll_once()
             spread.close()
 
     asyncio.run(work())
@@ -428,7 +428,7 @@ def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
                 await join_client.push_membership(pair.address, pem, forged)
             assert not trust.admits("beta")
             spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
-            await spread.once()
+            await spread.poll_once()
             async with asyncio.timeout(20):
                 while not trust.admits("beta"):
                     await asyncio.sleep(0.01)
@@ -498,7 +498,7 @@ def test_only_one_concurrent_join_with_same_token_succeeds(pair: Pair) -> None:
         ] * 3
 
     asyncio.run(work())
-    assert len(primary.roster_of(pair.alpha).members) == 3
+    assert len(primary.membership_of(pair.alpha).members) == 3
 
 
 def test_token_is_consumed_by_exactly_one_thread(pair: Pair) -> None:

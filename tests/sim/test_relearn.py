@@ -44,14 +44,14 @@ def holders_of(cloud: Cloud, name: str) -> list[ObjectNode]:
     return [
         node
         for node in cloud.cluster.nodes
-        if any(text in data for data in node.platter.segments())
+        if any(text in data for data in node.disk_state.segments())
     ]
 
 
 async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
     """Zero a sector of long-synced data and cut power, forcing an index rebuild."""
     del cloud
-    [data] = node.platter.segments()
+    [data] = node.disk_state.segments()
     at, before = data.find(b"photo 07"), register_count(node)
     node.kill(power_loss=True)
     data[at - 100 : at + 412] = bytes(512)
@@ -60,13 +60,13 @@ async def lose_a_sector(cloud: Cloud, node: ObjectNode) -> int:
 
 async def put_back_an_older_copy(cloud: Cloud, node: ObjectNode) -> int:
     """Restore the disk from a copy taken before the latest writes."""
-    copy = {path: bytearray(data) for path, data in node.platter.files.items()}
+    copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
     for name in NAMES:
         await cloud.put(f"{name} again", b"x")
     await asyncio.sleep(1)
     before = register_count(node)
     node.kill(power_loss=True)
-    node.platter.files = copy
+    node.disk_state.files = copy
     return before
 
 
@@ -103,12 +103,12 @@ def test_restored_disk_does_not_resurrect_a_deleted_object() -> None:
         await cloud.put("risen", b"from the dead")
         await asyncio.sleep(1)
         node = cloud.cluster.nodes[0]
-        copy = {path: bytearray(data) for path, data in node.platter.files.items()}
+        copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
         await cloud.store.delete_object(where("risen"))
         await asyncio.sleep(1)
         assert (await cloud.cluster.proxies[0].reclaim(-60_000_000)).names
         node.kill(power_loss=True)
-        node.platter.files = copy
+        node.disk_state.files = copy
         node.start()
         await asyncio.sleep(1)
         await learn_all(cloud, node)
@@ -136,15 +136,15 @@ def test_peers_detect_a_machine_restored_from_backup(*, repaired: bool) -> None:
         node = next(
             node
             for node in cloud.cluster.nodes
-            if any(b"photo 07" in data for data in node.platter.segments())
+            if any(b"photo 07" in data for data in node.disk_state.segments())
         )
-        copy = {path: bytearray(data) for path, data in node.platter.files.items()}
+        copy = {path: bytearray(data) for path, data in node.disk_state.files.items()}
         for name in NAMES:
             await cloud.store.delete_object(where(name))
         await asyncio.sleep(1)
         assert (await cloud.cluster.proxies[0].reclaim(-60_000_000)).names
         node.kill(power_loss=True)
-        node.platter.files = copy
+        node.disk_state.files = copy
         node.start()
         await asyncio.sleep(10)
         for _ in range(4 * repaired):
@@ -161,7 +161,7 @@ def test_peers_detect_a_machine_restored_from_backup(*, repaired: bool) -> None:
 async def spoil_body(node: ObjectNode, body: bytes) -> None:
     """Corrupt an old record's body, so that the device knows of it but cannot read it."""
     node.kill(power_loss=True)
-    for data in node.platter.segments():
+    for data in node.disk_state.segments():
         at = data.find(body)
         if at >= 0:
             data[at : at + len(body)] = bytes(len(body))
@@ -183,16 +183,16 @@ def test_unreadable_record_is_healed_from_the_only_good_replica(*, away: bool) -
         damaged_node, other, third = (
             node
             for node in cloud.cluster.nodes
-            if any(b"long ago" in data for data in node.platter.segments())
+            if any(b"long ago" in data for data in node.disk_state.segments())
         )
-        copy = {path: bytearray(data) for path, data in third.platter.files.items()}
+        copy = {path: bytearray(data) for path, data in third.disk_state.files.items()}
         await cloud.put("name", b"the newest")
         await cloud.put("last", b"9")
         await asyncio.sleep(1)
         third.kill(power_loss=True)
         await spoil_body(damaged_node, b"the newest")
         if not away:
-            third.platter.files = copy
+            third.disk_state.files = copy
             third.start()
             await asyncio.sleep(1)
             third.device().begin_doubt()
@@ -214,7 +214,7 @@ def test_unreadable_record_is_healed_from_the_only_good_replica(*, away: bool) -
 
 def spoil_record(node: ObjectNode, name: str) -> None:
     """Corrupt a record that has later data after it, so it is not a torn write."""
-    [data] = node.platter.segments()
+    [data] = node.disk_state.segments()
     at = data.find(name.encode())
     data[at - 30 : at + 30] = bytes(60)
 
@@ -230,7 +230,7 @@ async def harm_two_disks(cloud: Cloud) -> tuple[ObjectNode, ObjectNode]:
     first_node, other, away = (
         node
         for node in cloud.cluster.nodes
-        if any(b"first" in data for data in node.platter.segments())
+        if any(b"first" in data for data in node.disk_state.segments())
     )
     away.kill(power_loss=False)
     await cloud.put("scarce", b"of two")
@@ -296,7 +296,7 @@ def test_earlier_ack_counts_only_while_the_device_is_in_doubt() -> None:
         await cloud.put("name", b"old")
         await asyncio.sleep(1)
         restored_node, slow, away = holders_of(cloud, "name")
-        copy = restored_node.platter.copy()
+        copy = restored_node.disk_state.copy()
         proxy = cloud.cluster.proxies[1]
         away.kill(power_loss=False)
         assert slow.server is not None
@@ -307,7 +307,7 @@ def test_earlier_ack_counts_only_while_the_device_is_in_doubt() -> None:
         # The slow node has promised; delay the record itself.
         cloud.cluster.net.block(proxy.name, slow.name)
         await asyncio.sleep(1)
-        restored_node.put_back(copy)
+        restored_node.restore_copy(copy)
         restored_node.start()
         away.start()
         await asyncio.sleep(1)

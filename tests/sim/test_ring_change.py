@@ -46,8 +46,8 @@ class Story:
 
     @property
     def keeper(self) -> PrimaryNode:
-        assert self.cluster.keeper is not None
-        return self.cluster.keeper
+        assert self.cluster.primary is not None
+        return self.cluster.primary
 
     @property
     def store(self) -> ClusterStore:
@@ -197,14 +197,14 @@ async def a_joiner_under_a_floor(story: Story) -> tuple[str | None, str | None]:
 async def put_back(node: ObjectNode, copy: dict[str, bytearray]) -> None:
     """Restart a device from an older copy of its disk and mark it as in doubt."""
     node.kill(power_loss=True)
-    node.platter.files = copy
+    node.disk_state.files = copy
     node.start()
     await asyncio.sleep(1)
     node.device().begin_doubt()
 
 
 def copy_of(node: ObjectNode) -> dict[str, bytearray]:
-    return {path: bytearray(data) for path, data in node.platter.files.items()}
+    return {path: bytearray(data) for path, data in node.disk_state.files.items()}
 
 
 async def a_teacher_in_doubt(story: Story) -> tuple[str | None, str | None]:

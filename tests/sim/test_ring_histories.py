@@ -27,8 +27,8 @@ class Years:
             world.loop, 5, quiet(), nodes=nodes, spares=spares, proxies=1, copies=copies
         )
         self.cluster.start()
-        assert self.cluster.keeper is not None
-        self.keeper = self.cluster.keeper
+        assert self.cluster.primary is not None
+        self.keeper = self.cluster.primary
 
     async def create(self) -> None:
         store = self.cluster.proxies[0].store

@@ -19,7 +19,7 @@ from lxml import html
 
 from apid.control_plane import compose
 from apid.main import Mounts
-from apid.operate.app import PREFIX, TYPE, make_app
+from apid.operate.app import PREFIX, TYPE, create_app
 from apid.remote import Remote
 from apid.services.identity import open_identity
 from apid.storage import account_in
@@ -121,7 +121,7 @@ class ConsoleSite:
             await self.ring.__aenter__()
             self.ring.service.apps.add(*apps)
             apps.append(
-                make_app(self.ring.service, authenticator(authority, TYPE, PREFIX), ADDRESS)
+                create_app(self.ring.service, authenticator(authority, TYPE, PREFIX), ADDRESS)
             )
         mounts = Mounts(self.env, apps, Metrics(), SilentLog())
         mounts.requests = plane.requests

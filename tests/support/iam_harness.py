@@ -13,7 +13,7 @@ from botocore.credentials import Credentials
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from apid.iam.app import IAM, STS, make_app
+from apid.iam.app import IAM, STS, create_app
 from apid.iam.rules import RULES
 from core.auth.policy import Policy
 from core.http.server import Request
@@ -38,7 +38,7 @@ class IamSite(IdentityHarness):
         super().__init__(directory, url)
         policy = Policy(RULES, directory / "policy" / "iam.yaml")
         self.apis = {
-            name: make_app(self.authority, policy, service, ADDRESS)
+            name: create_app(self.authority, policy, service, ADDRESS)
             for name, service in SERVICES.items()
         }
         self.root = Key(self.plan.access_key, self.plan.secret_key)

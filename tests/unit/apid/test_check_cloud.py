@@ -33,7 +33,7 @@ def codes(site: ComputeHarness) -> list[str]:
     """Refresh the host reports, run one check and return the sorted difference codes."""
     for name in site.agents:
         site.report(name)
-    result = site.run(checker_of(site).look())
+    result = site.run(checker_of(site).check())
     assert not result.notes
     return sorted(difference.code for difference in result.differences)
 
@@ -41,7 +41,7 @@ def codes(site: ComputeHarness) -> list[str]:
 def repair(site: ComputeHarness, *remove: str) -> RepairResult:
     """Repair all detected differences and run the resulting jobs."""
     checker = checker_of(site)
-    request = RepairRequest(site.run(checker.look()).differences, remove)
+    request = RepairRequest(site.run(checker.check()).differences, remove)
     done: RepairResult = site.run(checker.repair(request))
     site.run_until_idle()
     assert not done.failed
@@ -72,7 +72,7 @@ def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness
     name = furnished(site)
     assert codes(site) == []
     (gone,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
-    counted = site.run(checker_of(site).look()).looked["servers"]
+    counted = site.run(checker_of(site).check()).looked["servers"]
     assert counted == len(site.volumes.rows(servers.TABLE)) - 1
     volume, port = (
         site.volumes.add(),
@@ -142,4 +142,4 @@ def test_only_the_local_operator_may_run_checks(
     request = Request("GET", "/check", "", {})
     if node is not None:
         request.context[CALLER] = daemon_of(node)
-    assert site.run(checker_of(site).before(others)(request)).status == status
+    assert site.run(checker_of(site).wrap(others)(request)).status == status

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from apid.check.compare import Difference, compare, lasting
-from apid.check.facts import COLUMNS, SEEN
-from apid.check.repair import MENDERS
+from apid.check.compare import Difference, compare, persistent_differences
+from apid.check.facts import COLUMNS, OBSERVED
+from apid.check.repair import REPAIRERS
 from apid.check.rules import RULES
 
 NOW_US = 10**15
@@ -97,7 +97,7 @@ def job(kind: str, subject: str, **columns: Any) -> dict[str, Any]:
 def differences_in(tables: Tables) -> list[Difference]:
     """Return the differences for the given rows, treating omitted columns as empty."""
     facts = {}
-    for table, columns in (COLUMNS | SEEN).items():
+    for table, columns in (COLUMNS | OBSERVED).items():
         names = [column.strip() for column in columns.split(",")]
         rows = []
         for row in tables.get(table, []):
@@ -392,7 +392,7 @@ def test_each_difference_is_reported_exactly_once(code: str, edits: Edits, text:
 
 def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
     assert {code for code, _, _ in CASES} == RULES.keys()
-    assert {code for code, rule in RULES.items() if rule.mend} == MENDERS.keys()
+    assert {code for code, rule in RULES.items() if rule.mend} == REPAIRERS.keys()
 
 
 def test_resource_with_a_pending_job_is_not_a_difference() -> None:
@@ -416,5 +416,5 @@ def test_difference_that_changes_between_checks_is_transient() -> None:
     """Only a difference that is identical in both checks is reported."""
     first = differences_in(edited({("block_volume", 1): {"status": "extending"}}))
     second = differences_in(edited({("block_volume", 1): {"status": "deleting"}}))
-    assert lasting(first, second) == []
-    assert lasting(first, first) == first
+    assert persistent_differences(first, second) == []
+    assert persistent_differences(first, first) == first

@@ -86,7 +86,7 @@ def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
         )
         assert sum(device["partitions"] for device in ring["devices"]) == 3 * 64
         await site.stop(2)
-        site.service.ring.forget()
+        site.service.ring.invalidate()
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
         gone = ring["devices"][2]
         assert (gone["state"], gone["missing"]) == ("silent", gone["partitions"])
@@ -265,7 +265,7 @@ def test_concurrent_callers_share_one_cache_refresh() -> None:
         recent = TtlCache(refresh, 5)
         early = [asyncio.create_task(recent.get()) for _ in range(5)]
         await asyncio.sleep(0.1)
-        recent.forget()
+        recent.invalidate()
         late = asyncio.create_task(recent.get())
         await asyncio.sleep(0.1)
         looks[0].set_result(1)

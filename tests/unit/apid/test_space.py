@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from apid.operate.health_checks import check_capacity
-from apid.operate.space import Point, described, full_in_s
-from apid.operate.space_log import FILE, KEPT, history, note
+from apid.operate.space import Point, full_in_s, render_usage
+from apid.operate.space_log import FILE, SAMPLES_MAX, append_sample, history
 from core.duration import duration
 from core.installation import Installation
 
@@ -36,7 +36,7 @@ def test_no_forecast_without_enough_data() -> None:
 
 def test_history_is_downsampled_and_keeps_the_newest_point() -> None:
     points = growing(1000, 1)
-    sampled = described(points)["history"]
+    sampled = render_usage(points)["history"]
     assert len(sampled) <= 60
     assert sampled[-1] == list(points[-1])
 
@@ -44,11 +44,11 @@ def test_history_is_downsampled_and_keeps_the_newest_point() -> None:
 def test_history_file_is_bounded_and_tolerates_damage(tmp_path: Path) -> None:
     """A torn line loses only one hourly point."""
     installation = Installation(tmp_path)
-    (tmp_path / FILE).write_text("[1,2,3]\n[1,2\n{}\n" * KEPT)
-    note(installation, Point(4, 5, 6))
+    (tmp_path / FILE).write_text("[1,2,3]\n[1,2\n{}\n" * SAMPLES_MAX)
+    append_sample(installation, Point(4, 5, 6))
     assert history(installation)[-1] == Point(4, 5, 6)
     assert set(history(installation)) == {Point(1, 2, 3), Point(4, 5, 6)}
-    assert len((tmp_path / FILE).read_bytes().splitlines()) == KEPT
+    assert len((tmp_path / FILE).read_bytes().splitlines()) == SAMPLES_MAX
 
 
 def test_durations_are_human_readable() -> None:

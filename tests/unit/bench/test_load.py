@@ -5,9 +5,9 @@ from itertools import count
 
 from bench import load
 from bench.load import FAILURES_IN_A_ROW_MAX
-from cli.object_client.connection import Answer, Failed
+from cli.object_client.connection import Failed, Response
 
-GOOD = Answer(200, b"", b"")
+GOOD = Response(200, b"", b"")
 
 
 def run(action, numbers, *, check=lambda number, response: None, connections=4, seconds=60.0):
@@ -33,7 +33,7 @@ def test_errors_are_counted_by_reason_not_as_operations():
     async def action(number):
         if number % 3 == 0:
             raise Failed("ConnectionFailed")
-        return Answer(500 if number % 3 == 1 else 200, b"", b"")
+        return Response(500 if number % 3 == 1 else 200, b"", b"")
 
     def check(number, response):
         return None if response.status == 200 else f"answered {response.status}"

@@ -38,14 +38,14 @@ def test_parser_handles_every_framing_and_split(body, framing, chunk, cuts, inte
     for size in cuts:
         piece, wire = wire[:size], wire[size:]
         parser.feed(piece)
-        chunks += parser.take()
+        chunks += parser.pop_chunks()
     parser.feed(wire)
     if framing == ENDLESS:
         assert not parser.complete
         parser.eof()
     assert parser.complete
     assert parser.status == 200
-    assert b"".join(chunks + parser.take()) == body
+    assert b"".join(chunks + parser.pop_chunks()) == body
     assert parser.body_bytes == len(body)
     assert parser.keep_alive == (framing != ENDLESS)
     assert header_fields(parser.head)["x-one"] == "1"
@@ -125,7 +125,7 @@ def test_head_response_has_length_but_no_body():
     assert parser.complete
     parser.start()
     parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")
-    assert parser.take() == [b"a"]
+    assert parser.pop_chunks() == [b"a"]
     assert parser.keep_alive
 
 

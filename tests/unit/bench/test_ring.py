@@ -5,7 +5,7 @@ from array import array
 
 import pytest
 
-from bench.ring import judge, main
+from bench.ring import main, score
 from tests.model import rings
 
 
@@ -16,7 +16,7 @@ def test_moved_replicas_are_compared_with_the_minimum(
     devices = rings.devices(1, 4, 1)
     before = array("H", [0, 1, 2] * 4)
     after = array("H", [0, 1, 2] * 3 + [3, 1, 2])
-    figures = judge(devices, after, before=before)
+    figures = score(devices, after, before=before)
     assert (figures["moved"], figures["least"]) == (1, 3.0)
     assert figures["balance_percent"] == pytest.approx(200 / 3)
     assert figures["dispersion_percent"] == 0

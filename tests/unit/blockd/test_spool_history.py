@@ -129,7 +129,7 @@ class Store(CrashObjects):
 
     def killed(self) -> World:
         """Return the store's contents after a kill, with some in-flight writes applied."""
-        now = Point(dict(self.world), tuple(self._flying.values()), None)
+        now = Point(dict(self.world), tuple(self._in_flight.values()), None)
         return self._chance.choice(now.crashes(self._chance))
 
 

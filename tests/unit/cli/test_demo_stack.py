@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.demo.stack import FACTS, drawing, template
+from cli.demo.stack import FACTS, format_graph, template
 from stackd.resources.registry import properties_of
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 
@@ -11,13 +11,13 @@ def test_demo_template_is_valid() -> None:
     design = ResolvedTemplate(StackDefinition(template()), FACTS)
     for name in design.resources:
         properties_of(design, name)
-    lines = drawing(design.needs)
+    lines = format_graph(design.needs)
     assert lines[0].startswith("disk1 · disk2")
     assert "ready (done, server1, server2)" in lines[-1]
 
 
 def test_resources_are_drawn_below_their_dependencies() -> None:
-    assert drawing({"a": set(), "b": {"a"}, "c": {"a", "b"}, "d": set()}) == [
+    assert format_graph({"a": set(), "b": {"a"}, "c": {"a", "b"}, "d": set()}) == [
         "a · d",
         "└─ b (a)",
         "└─ c (a, b)",

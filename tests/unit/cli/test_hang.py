@@ -82,19 +82,21 @@ def test_stopped_process_is_detected_and_killed(tmp_path: Path) -> None:
 
     async def work(daemon: Daemon) -> None:
         assert await daemon.start()
-        assert daemon.look(hang_detection.LOOK_S)  # Becoming ready counts as a state change.
+        assert daemon.check_heartbeat(
+            hang_detection.LOOK_S
+        )  # Becoming ready counts as a state change.
         for _ in range(100):
-            while not daemon._has_spoken:
+            while not daemon._has_heartbeat:
                 await asyncio.sleep(0.001)
-            assert not daemon.look(hang_detection.HUNG_S)
+            assert not daemon.check_heartbeat(hang_detection.HUNG_S)
         os.kill(daemon.state.pid, signal.SIGSTOP)
         while thread_states(daemon.state.pid) != "T":
             await asyncio.sleep(0.001)
         await asyncio.sleep(0.01)  # Let its last heartbeats be read.
-        daemon.look(hang_detection.LOOK_S)
-        assert daemon.look(hang_detection.SILENT_S)
+        daemon.check_heartbeat(hang_detection.LOOK_S)
+        assert daemon.check_heartbeat(hang_detection.SILENT_S)
         assert daemon.state.silent
-        daemon.look(hang_detection.HUNG_S)
+        daemon.check_heartbeat(hang_detection.HUNG_S)
         assert await daemon.wait() == -signal.SIGKILL
 
     with program(tmp_path, "speaking", text) as daemon:

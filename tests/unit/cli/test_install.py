@@ -13,14 +13,14 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from apid.services.identity import is_alone
+from apid.services.identity import is_single_node
 from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
 from cli.cloud.up import (
     check_same_devices,
     check_same_settings,
     check_unchanged,
     free_port,
-    move,
+    save_address_settings,
     split,
     wait_until_settled,
 )
@@ -161,18 +161,18 @@ def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", "1")
     old = doors_of(installation.config())
     new_address = elsewhere("127.0.0.2")
-    move(installation, new_address)
+    save_address_settings(installation, new_address)
     config = installation.config()
     assert {name: getattr(config, name) for name in new_address} == new_address
     assert set(config.former) == set(old)
     primary, home = create_primary(tmp_path / "keeper"), elsewhere("127.0.0.2")
-    move(primary, home)
-    assert is_alone(primary, primary.config())
+    save_address_settings(primary, home)
+    assert is_single_node(primary, primary.config())
     add_node(primary, tmp_path / "beta", "beta")
-    assert not is_alone(primary, primary.config())
-    move(primary, home)
+    assert not is_single_node(primary, primary.config())
+    save_address_settings(primary, home)
     with pytest.raises(Conflict, match="other nodes"):
-        move(primary, elsewhere("127.0.0.3"))
+        save_address_settings(primary, elsewhere("127.0.0.3"))
 
 
 def test_running_cloud_rejects_changed_options(tmp_path: Path) -> None:
@@ -194,7 +194,7 @@ def test_database_url_can_change_but_not_its_backend(tmp_path: Path) -> None:
     check_same_settings(installation.config(), {"database": new})
     with pytest.raises(Conflict, match="stop the cloud first"):
         check_unchanged(installation, {"database": new}, {})
-    move(installation, {"database": new})
+    save_address_settings(installation, {"database": new})
     assert installation.config().database == new
 
 

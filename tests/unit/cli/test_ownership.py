@@ -22,7 +22,7 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.up import command_line_for
 from cli.main import RootRequired, main
 from cli.options import data_option
-from cli.ownership import check_ours, hand_over
+from cli.ownership import check_ownership, restore_owner
 from core.errors import Refused
 from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
@@ -88,7 +88,7 @@ def test_directory_without_device_identity_is_not_handed_over(tmp_path: Path) ->
         (directory / "key").touch()
         os.chown(directory, SOMEBODY, SOMEBODY)
     os.chown(cloud.data, SOMEBODY, SOMEBODY)
-    hand_over(cloud)
+    restore_owner(cloud)
     assert [(directory / "key").stat().st_uid for directory in (device, home)] == [SOMEBODY, 0]
 
 
@@ -99,13 +99,13 @@ def test_root_owned_state_gives_a_one_line_sudo_hint(
     installation.pid_file.write_text("1\n")
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
     with pytest.raises(Refused, match="sudo"):
-        check_ours(installation)
+        check_ownership(installation)
     done = CliRunner().invoke(main, ["status", "--data", str(installation.data)])
     assert (done.exit_code, len(done.output.splitlines())) == (1, 1)
     monkeypatch.undo()
-    hand_over(installation)
+    restore_owner(installation)
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
-    check_ours(installation)
+    check_ownership(installation)
 
 
 def test_advice_uses_sudo_if_cloud_was_started_with_it(
@@ -200,7 +200,7 @@ def test_venv_installed_by_root_belongs_to_the_clone_owner(tmp_path: Path, stamp
 def test_advice_names_a_command_on_sudos_path() -> None:
     """Before `make install`, sudo's PATH does not contain `ringstack`."""
     with as_unprivileged_user():
-        advice = compute_prerequisites.missing()
+        advice = compute_prerequisites.missing_reason()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
     assert shutil.which(program, path=str(compute_prerequisites.INSTALLED.parent))
 
@@ -216,7 +216,7 @@ def test_no_automatic_sudo_in_another_users_directory(
     os.lchown({**places, "parent": tmp_path, "link": link}[whose], 4242, 4242)
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
     with pytest.raises(Refused, match="another user") as raised:
-        check_ours(Installation(link))
+        check_ownership(Installation(link))
     assert not isinstance(raised.value, RootRequired)
 
 

@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner
 
 from cli.cloud import self_signed
-from cli.cloud.env import near_variables, variables
+from cli.cloud.env import local_variables, variables
 from cli.cloud.init_data_dir import install
 from cli.cloud.public_address import public_options, refresh_self_signed_certificate, settings_of
-from cli.cloud.up import move
+from cli.cloud.up import save_address_settings
 from cli.main import main
 from core.errors import Refused
 from core.http.server_certificate import tls_context
@@ -31,7 +31,7 @@ def cloud(tmp_path: Path) -> Installation:
 
 def change(cloud: Installation, **options: object) -> dict[str, str]:
     """Apply `up` options and return the resulting client environment."""
-    move(cloud, settings_of(cloud, **options))
+    save_address_settings(cloud, settings_of(cloud, **options))
     refresh_self_signed_certificate(cloud)
     return variables(cloud, cloud.secrets())
 
@@ -43,7 +43,7 @@ def test_self_signed_tls_can_be_enabled_and_disabled(cloud: Installation) -> Non
     assert values["AWS_ENDPOINT_URL"].startswith("https://")
     assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(cloud.own_certificate[0])
     assert cloud.own_certificate[0].read_text().startswith("-----BEGIN CERTIFICATE")
-    assert near_variables(cloud)["AWS_ENDPOINT_URL"].startswith("http://")
+    assert local_variables(cloud)["AWS_ENDPOINT_URL"].startswith("http://")
     assert set(cloud.config().former) == set(former)
     values = change(cloud, tls=False)
     assert values["OS_AUTH_URL"].startswith("http://")
@@ -57,7 +57,7 @@ def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> No
     assert tls_context(moved.config()) is not None
     assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.own_certificate[0])
     files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.own_certificate]
-    move(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
+    save_address_settings(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
     again = Installation(moved.data.rename(cloud.data))
     assert again.config().certificate == str(files[0])
 

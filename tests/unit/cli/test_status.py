@@ -156,7 +156,7 @@ def test_supervisor_names_daemons_that_do_not_serve(tmp_path: Path) -> None:
     ):
         daemon.state.pid, daemon.state.ready = 1, ready
         daemon.state.served, daemon.state.refused = served, refused
-    assert supervisor.useless() == ["gone", "empty"]
+    assert supervisor.unready_daemons() == ["gone", "empty"]
 
 
 @contextlib.contextmanager

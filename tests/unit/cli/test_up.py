@@ -14,14 +14,21 @@ import pytest
 from click.testing import CliRunner
 
 from apid.operate import ring_change
-from cli.cloud.up import CONNECTIONS, change, check_unchanged, free_port, move, start
+from cli.cloud.up import (
+    CONNECTIONS,
+    change,
+    check_unchanged,
+    free_port,
+    save_address_settings,
+    start,
+)
 from cli.main import main
 from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv
 from noded import device_cluster_record
-from noded.primary import roster_of
+from noded.primary import membership_of
 from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
@@ -43,7 +50,7 @@ def test_an_address_of_another_machine_is_an_error() -> None:
 
 def alone(data: Path) -> Installation:
     installation = install_cloud(data, "3")
-    move(installation, elsewhere("127.0.0.1"))
+    save_address_settings(installation, elsewhere("127.0.0.1"))
     return installation
 
 
@@ -52,7 +59,7 @@ def configured_hosts(installation: Installation) -> set[str]:
     store = RingStore(installation.ring)
     epoch = store.current()
     assert epoch is not None
-    listed = (*roster_of(installation).members, *epoch.devices, *store.draft().devices)
+    listed = (*membership_of(installation).members, *epoch.devices, *store.draft().devices)
     addresses = [
         f"tls:{installation.config().cluster_listen}",
         *(entry.address for entry in listed),
@@ -141,7 +148,7 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
         done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
         assert done.returncode in {0, 9}
         change(installation, {}, None, plain_links=False)
-        config, epoch, roster = installation.config(), store.current(), roster_of(installation)
+        config, epoch, roster = installation.config(), store.current(), membership_of(installation)
         assert epoch is not None
         assert before is not None
         places = {(device.node, device.zone) for device in (*epoch.devices, *store.draft().devices)}
@@ -175,7 +182,7 @@ def test_old_node_name_on_devices_is_not_another_machine(tmp_path: Path) -> None
     installation = alone(tmp_path)
     as_if_run(installation)
     rename(installation, node="alpha")
-    device_cluster_record.take_newer(installation)
+    device_cluster_record.adopt_newer(installation)
     assert len(device_cluster_record.device_paths(installation)) == 3
 
 
@@ -185,7 +192,7 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     for letter in "abc":
         (tmp_path / letter).mkdir()
     installation = install_cloud(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
-    move(installation, elsewhere("127.0.0.1"))
+    save_address_settings(installation, elsewhere("127.0.0.1"))
     if opened:
         change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
     shutil.copytree(installation.data, tmp_path / "copy")
@@ -193,11 +200,11 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     as_if_run(installation)
     copy = Installation(tmp_path / "copy")
     with pytest.raises(Refused, match="--name alpha --zone 7"):
-        device_cluster_record.take_newer(copy)
+        device_cluster_record.adopt_newer(copy)
     with pytest.raises(Conflict, match="--name alpha --zone 7"):
         rename(copy, node="beta")
     rename(copy, node="alpha", zone=7)
-    device_cluster_record.take_newer(copy)
+    device_cluster_record.adopt_newer(copy)
     assert len(device_cluster_record.device_paths(copy)) == 3
 
 
@@ -227,12 +234,12 @@ def test_rename_uses_the_newly_given_database_url(tmp_path: Path) -> None:
         f"sqlite+aiosqlite:///{tmp_path}/{stem}.db" for stem in ("gone/cloud", "cloud")
     )
     installation = alone(tmp_path / "data")
-    move(installation, {"database": gone})
+    save_address_settings(installation, {"database": gone})
     rename(installation, zone=7)  # A zone change does not touch the database.
     rename(installation, node="alpha", database=valid_url)
     with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
         rename(installation, node="beta")
-    move(installation, {"database": gone})
+    save_address_settings(installation, {"database": gone})
     rename(installation, database=valid_url)
     assert installation.config().database == valid_url
     assert {device.node for device in local_devices(installation)} == {"beta"}

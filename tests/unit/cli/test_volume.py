@@ -17,13 +17,13 @@ from cli.main import main
 from cli.services.volume import connect
 from cli.services.volume_attachment import (
     Attached,
-    alive,
     client_of,
     devices_of,
+    is_alive,
+    is_nbdfuse_for,
     list_attachments,
     loops_of,
     save_attachment,
-    shows,
 )
 from core.auth import keyring
 from core.installation import Installation
@@ -63,13 +63,13 @@ def test_reused_device_or_pid_is_not_mistaken_for_the_attachment(tmp_path: Path)
     pid_file.write_text("77\n")
     attached = Attached("v", "data", "att", "", "att", device="/dev/nbd0")
     attached.client = client_of("/dev/nbd0", tmp_path)
-    assert alive(installation, attached, tmp_path)
+    assert is_alive(installation, attached, tmp_path)
     pid_file.write_text("78\n")
-    assert not alive(installation, attached, tmp_path)
+    assert not is_alive(installation, attached, tmp_path)
     assert devices_of(installation, attached) == []
     program = [sys.executable, "-c", "input()", str(tmp_path / "run/attached/other/volume")]
     with subprocess.Popen(program, stdin=subprocess.PIPE) as other:
-        assert not shows(other.pid, tmp_path / "run/attached/att")
+        assert not is_nbdfuse_for(other.pid, tmp_path / "run/attached/att")
 
 
 def test_reused_volume_name_resolves_to_the_new_volume(tmp_path: Path) -> None:

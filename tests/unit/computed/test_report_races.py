@@ -291,7 +291,7 @@ def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) ->
         late.set()
         small.rest()
         small.wait_for(lambda: "export.opened" in small.steps.names)
-        small.wait_for(lambda: not daemon.open_ones)
+        small.wait_for(lambda: not daemon.open_exports)
     assert small.status(name) == "gone"
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from cli.cloud.init_data_dir import install
-from cli.cluster.node import store_welcome
+from cli.cluster.node import store_join_response
 from core.data_format import DATA_FORMAT
 from core.installation import Config, Installation
 from core.rpc.membership import Member
@@ -54,7 +54,7 @@ def add_node(
     welcome = primary.admit(alpha, application(installation, name, text, listen), NOW_US)
     config = msgspec.structs.replace(alpha.config(), node=name, cluster_listen=listen, zone=2)
     pem = primary.authority_pem(alpha.identity)
-    store_welcome(installation, config, pem, welcome)
+    store_join_response(installation, config, pem, welcome)
     return installation
 
 

@@ -18,8 +18,8 @@ from core.rpc.mtls import AUTHORITY_KEY, KEY, ROSTER, Trust
 from core.rpc.node_key import node_key
 from noded import certificate_authority, device_cluster_record, primary, wire
 from noded.conductor import RingFiles
-from noded.gossip import take_roster
-from noded.main import release_removed_devices, welcome
+from noded.gossip import accept_membership
+from noded.main import release_removed_devices, stage_returning_devices
 from noded.primary import TOKEN_S
 from objectd.device import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
@@ -44,7 +44,7 @@ def test_joining_node_has_its_devices_staged(alpha: Installation, tmp_path: Path
     beta = add_node(alpha, tmp_path / "beta", "beta")
     assert (beta.keys / "1").read_bytes() == key.read_bytes()
     assert (beta.keys / "1").stat().st_mode & 0o077 == 0
-    assert [member.name for member in primary.roster_of(beta).members] == ["alpha", "beta"]
+    assert [member.name for member in primary.membership_of(beta).members] == ["alpha", "beta"]
     assert beta.secrets() == alpha.secrets()
     assert beta.config().installation == alpha.config().installation
     assert RingStore(beta.ring).numbers() == [1]
@@ -76,7 +76,7 @@ def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path
     with pytest.raises(Conflict, match="a node beta already"):
         add_node(alpha, tmp_path / "namesake", "beta", "127.0.0.1:7300")
     add_node(alpha, tmp_path / "beta", "beta")
-    assert [member.name for member in primary.roster_of(alpha).members] == ["alpha", "beta"]
+    assert [member.name for member in primary.membership_of(alpha).members] == ["alpha", "beta"]
     assert [device.node for device in RingStore(alpha.ring).draft().devices].count("beta") == 2
 
 
@@ -86,7 +86,7 @@ def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_pa
     )
     with pytest.raises(Refused, match="uses data format 1"):
         primary.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
-    assert len(primary.roster_of(alpha).members) == 1
+    assert len(primary.membership_of(alpha).members) == 1
 
 
 def test_key_files_are_private_to_their_owner(alpha: Installation, tmp_path: Path) -> None:
@@ -135,7 +135,7 @@ def test_only_the_primary_node_changes_membership(alpha: Installation, tmp_path:
 def test_single_machine_cloud_has_no_membership_list(tmp_path: Path) -> None:
     """The error explains how to enable clustering."""
     with pytest.raises(Refused, match="--cluster-listen"):
-        primary.roster_of(Installation(tmp_path))
+        primary.membership_of(Installation(tmp_path))
 
 
 def test_node_with_data_can_only_be_removed_as_lost(alpha: Installation, tmp_path: Path) -> None:
@@ -157,7 +157,7 @@ def test_node_with_data_can_only_be_removed_as_lost(alpha: Installation, tmp_pat
     for change in build_all(store.draft(), store.current()):
         store.write(change.epoch)
     primary.remove(alpha, "beta", lost=True)
-    assert primary.roster_of(alpha).removed == ("beta",)
+    assert primary.membership_of(alpha).removed == ("beta",)
     assert not Trust(alpha.identity).admits("beta")
     assert not store.draft().lost
 
@@ -169,13 +169,13 @@ def test_returning_lost_node_is_restored_to_the_ring(alpha: Installation, tmp_pa
     apply(store)
     before = store.draft()
     primary.remove(alpha, "beta", lost=True)
-    assert welcome(store, {"gamma"})
+    assert stage_returning_devices(store, {"gamma"})
     assert len(store.draft().devices) == 3
     with store.locked():
         # The ring is locked, so this must be retried later.
-        assert not welcome(store, {"beta"})
+        assert not stage_returning_devices(store, {"beta"})
     for _ in range(2):
-        assert welcome(store, {"beta"})
+        assert stage_returning_devices(store, {"beta"})
         assert store.draft() == before
 
 
@@ -240,9 +240,9 @@ def test_primary_with_stale_membership_list_rejects_changes(
     with pytest.raises(Refused, match="lacks beta"):
         add_node(alpha, tmp_path / "gamma", "gamma", "h:9")
     trust = Trust(alpha.identity)
-    take_roster(trust, store, (beta.identity / ROSTER).read_bytes())
+    accept_membership(trust, store, (beta.identity / ROSTER).read_bytes())
     assert trust.admits("beta")
-    take_roster(trust, store, old)
+    accept_membership(trust, store, old)
     assert trust.admits("beta")
     add_node(alpha, tmp_path / "gamma2", "gamma", "h:9")
 
@@ -343,7 +343,7 @@ def test_membership_list_not_signed_by_the_primary_is_rejected(
     """This covers a modified list and one signed by another cloud's primary node."""
     pem = primary.authority_pem(alpha.identity)
     data = (alpha.identity / ROSTER).read_bytes()
-    assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
+    assert certificate_authority.verify(pem, data).roster == primary.membership_of(alpha)
     signed = decode_signed(data)
     evil = signed.roster.with_member(Member("evil", "tls:h:1", 1, 1))
     with pytest.raises(Corrupt, match="not signed"):
@@ -389,10 +389,10 @@ def test_restored_data_directory_recovers_ring_and_members_from_devices(
     shutil.rmtree(alpha.ring)
     shutil.copytree(tmp_path / "ring", alpha.ring)
     (alpha.identity / ROSTER).write_bytes(old)
-    device_cluster_record.take_newer(alpha)
+    device_cluster_record.adopt_newer(alpha)
     assert store.numbers()[-1] == newest.number
     assert store.draft() == expected_draft
     assert Trust(alpha.identity).admits("beta")
     shutil.rmtree(alpha.identity)
     with pytest.raises(Refused, match="cluster with beta: put back a later copy"):
-        device_cluster_record.take_newer(alpha)
+        device_cluster_record.adopt_newer(alpha)

@@ -95,7 +95,7 @@ def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
     key = certificate_authority._load_key(alpha.identity / AUTHORITY_KEY)
     signature = msgspec.json.encode(key.sign(b"ringstack roster\0" + text))
     data = json.dumps(newer | {"signature": json.loads(signature)}, indent=2).encode()
-    assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
+    assert certificate_authority.verify(pem, data).roster == primary.membership_of(alpha)
 
 
 ROSTER_OF_ONE = Signed(Membership(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")

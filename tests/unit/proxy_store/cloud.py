@@ -80,7 +80,7 @@ class Cloud:
         self.cluster.nodes[number].kill(power_loss=False)
 
     def fill(self, number: int, *, leave_bytes: int = 0) -> None:
-        platter = self.cluster.nodes[number].platter
+        platter = self.cluster.nodes[number].disk_state
         platter.capacity_bytes = platter.used_bytes() + leave_bytes
         self.cluster.nodes[number].device().status()
 
@@ -95,7 +95,7 @@ class Cloud:
     def spoil(self, number: int, needle: bytes) -> int:
         """Flip a bit in every occurrence of `needle` on a node's disk and return the count."""
         count = 0
-        for data in self.cluster.nodes[number].platter.segments():
+        for data in self.cluster.nodes[number].disk_state.segments():
             at = data.find(needle)
             while at >= 0:
                 data[at] ^= 0x40

@@ -131,7 +131,7 @@ def test_full_device_uses_a_handoff_and_full_cluster_raises() -> None:
         assert await cloud.get("one full") == DATA
         await cloud.store.delete_object(where("before"))
         for node in cloud.cluster.nodes:
-            node.platter.capacity_bytes = 1 << 30
+            node.disk_state.capacity_bytes = 1 << 30
         await cloud.put("room again", DATA)
         assert await cloud.get("room again") == DATA
 
@@ -152,7 +152,7 @@ def test_full_device_is_skipped_until_it_has_space() -> None:
         for number in range(20):
             await cloud.put(f"o{number}", bytes(STRIPE_BYTES))
         assert 1 <= put_count() <= 3
-        cloud.cluster.nodes[0].platter.capacity_bytes = 1 << 30
+        cloud.cluster.nodes[0].disk_state.capacity_bytes = 1 << 30
         await asyncio.sleep(FULL_FOR_S + 1)
         before = put_count()
         for number in range(8):
@@ -196,7 +196,7 @@ def test_corrupt_pieces_are_never_returned(container: str, bearable: int) -> Non
             for n in range(0, 100, 7):
                 cloud.spoil(number, random.Random(n).randbytes(1000))
                 cloud.spoil(number, random.Random(n).randbytes(1000)[:16])
-            for data in cloud.cluster.nodes[number].platter.segments():
+            for data in cloud.cluster.nodes[number].disk_state.segments():
                 at = data.find(blob)
                 data[at + 2000] ^= 0xFF
             if count <= bearable:

@@ -71,7 +71,7 @@ def test_corrupt_piece_is_replaced_by_repair(container: str) -> None:
         asked_first = next(cloud.store.blobs._candidates(policy, extent.blob, layout)).device
         if container == "coded":
             asked_first = cloud.store._cluster.blob_targets(extent.blob, policy)[0].device
-        for data in cloud.cluster.nodes[asked_first].platter.segments():
+        for data in cloud.cluster.nodes[asked_first].disk_state.segments():
             at = data.find(extent.blob)
             data[at + 3000] ^= 0xFF
         assert await cloud.get("o", container) == body

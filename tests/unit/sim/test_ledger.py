@@ -23,11 +23,11 @@ def test_unanswered_write_is_possible_until_its_deadline() -> None:
     """It may still be in flight even after a later write was acknowledged."""
     entry = Entry()
     first, second = entry.next_version(), entry.next_version()
-    entry.unanswered(first, until=10.0)
+    entry.unacknowledged(first, until=10.0)
     assert entry.possible() == {ABSENT, first}
     entry.acknowledged(second, now=5.0)
     assert entry.possible() == {first, second}
-    entry.saw(second, now=20.0)
+    entry.observe(second, now=20.0)
     assert entry.possible() == {second}
 
 
@@ -35,9 +35,9 @@ def test_observed_version_rules_out_older_ones() -> None:
     """Other unanswered writes remain possible."""
     entry = Entry()
     first, second = entry.next_version(), entry.next_version()
-    entry.unanswered(first, until=10.0)
-    entry.unanswered(second, until=30.0)
-    entry.saw(first, now=15.0)
+    entry.unacknowledged(first, until=10.0)
+    entry.unacknowledged(second, until=30.0)
+    entry.observe(first, now=15.0)
     assert entry.possible() == {first, second}
 
 
@@ -45,11 +45,11 @@ def test_unanswered_writes_expire_after_the_fault_ends() -> None:
     """While the fault lasts, an unanswered write has no deadline."""
     entry = Entry()
     version = entry.next_version()
-    entry.unanswered(version, until=float("inf"))
-    entry.saw(ABSENT, now=1e9)
+    entry.unacknowledged(version, until=float("inf"))
+    entry.observe(ABSENT, now=1e9)
     assert entry.possible() == {ABSENT, version}
-    entry.trouble_ends(2e9)
-    entry.saw(ABSENT, now=2e9)
+    entry.fault_ended(2e9)
+    entry.observe(ABSENT, now=2e9)
     assert entry.possible() == {ABSENT}
 
 
