@@ -27,7 +27,8 @@ from bench.ceilings import sequential_write
 from core.limits import MIB
 from core.real import RealDisk, RealEnv
 from objectd import wire
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer

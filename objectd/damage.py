@@ -15,19 +15,17 @@ import errno
 import itertools
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from core.errors import Corrupt
 from core.limits import MIB
 from objectd import wire
 from objectd.index import rows
 from objectd.index.rows import BlobRow, RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import Scanned
-
-if TYPE_CHECKING:
-    from objectd.device import Device
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -48,7 +46,7 @@ TOLD_MAX = 10_000
 class Damage:
     """The known damage on one device."""
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: IndexedLog) -> None:
         self._device = device
         self._tasks: set[asyncio.Task[None]] = set()
         self.pieces: dict[bytes, wire.LostPiece] = {}  # By blob ID and fragment.

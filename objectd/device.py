@@ -14,7 +14,6 @@ import contextlib
 import errno
 import logging
 import struct
-from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import NoReturn
 
@@ -29,18 +28,17 @@ from objectd import wire
 from objectd.acceptor import Acceptor
 from objectd.damage import Damage
 from objectd.generation import Generation
-from objectd.index import partition_digest, rows
+from objectd.identity import DeviceIdentity
+from objectd.index import rows
+from objectd.index.blob_row import apply_blob, apply_drop
 from objectd.index.interface import BAD_ROW, LOST_LOG, MADE_AGAIN, Index
-from objectd.index.range_stats import RangeStats
 from objectd.index.register_row import apply_register
-from objectd.index.rows import BlobRow, RegisterRow, StatsRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.hints import Hinted, hint_path, read_hint
 from objectd.log.record import BlobHead, LogPosition, RegisterHead
-from objectd.log.segment_list import PATH as LIST_PATH
-from objectd.log.segment_list import lost_places, write_list
+from objectd.log.segment_list import lost_places
 from objectd.log.segment_scanner import Scanned, read_beside
-from objectd.log.writer import Log
 from objectd.reclaim import Reclaim
 from objectd.rpc.in_flight import while_counted
 from objectd.state import load_state, read_state, save_ring, save_state
@@ -64,42 +62,18 @@ CHECK_ROOM_BYTES = 2 * limits.MIB  # Bytes written between two checks of the fre
 COMMIT_RECORDS = 2048
 
 
-class DeviceIdentity(msgspec.Struct, frozen=True):
-    """The identity of a device, stored in a file at its root and checked at every start."""
-
-    device: int
-    name: str
-    installation: str
-    part_power: int
-    seed: int
-
-
-class Device:
+class Device(IndexedLog):
     """The storage of one device. All methods run in the event loop and never wait for the disk."""
 
-    register_digest = staticmethod(rows.register_digest)
-
     def __init__(self, env: Env, disk: Disk, index: Index, identity: DeviceIdentity) -> None:
-        self.env = env
-        self.disk = disk
-        self.index = index
-        self.identity = identity
         self.state = load_state(disk, env.random_bytes)
         # Whether the state was persisted, which a full disk can prevent.
         self.counted = read_state(disk) == self.state
-        self.log = Log(disk, self.state.log_key)
+        super().__init__(env, disk, index, identity, self.state.log_key)
         self.log.on_failure = self._distrust_index
-        # The last written segment list, and the active segment.
-        self._listed: tuple[list[int], int] | None = None
         self.lost: list[LogPosition] = []  # Regions of the log whose contents are lost.
-        self._ranges = RangeStats(index, self.partition_of)
-        self._segment_live: dict[int, int] = {}
-        self._segments_dirty: set[int] = set()
         self._applied: tuple[int, int] | None = None
         self._committed = (0, 0)
-        self._uncommitted = 0
-        self.blob_count = 0
-        self.register_count = 0
         self._free_bytes = disk.free_bytes()
         self._written_since_check = 0
         self.aside_bytes = 0  # Reserved space that other users of the disk cannot take.
@@ -110,23 +84,12 @@ class Device:
         self._broken = False
         # The index lacks a record that may already have been acknowledged.
         self.behind = False
-        self._dropping: Counter[bytes] = Counter()
-        self._incoming: Counter[bytes] = Counter()
         self.damage = Damage(self)
         self.release: Callable[[], None] | None = None
         # Background coroutine that runs while the device is open.
         self.note: Callable[[], Coroutine[None, None, None]] | None = None
-        self.reclaim = Reclaim(self)
         self.generation = Generation(self)
-        self.rebuilding = False
-        self.unhinted: set[int] = set()  # Sealed segments that need no hint file.
-        # Segments that cannot be compacted, with their live bytes.
-        self.stuck_segments: dict[int, int] = {}
-        # By segment, the bytes of state that compaction carried into it, and the time before which
-        # it is not rechecked.
-        self.carried: dict[int, tuple[int, float]] = {}
-        # Live bytes of each segment when its dead blobs were last punched out.
-        self.punched: dict[int, int] = {}
+        self.reclaim = Reclaim(self, self.generation, self.damage)
         self.acceptor = Acceptor(self.state.doubt)
         try:
             self._recover(cut=True)
@@ -250,24 +213,6 @@ class Device:
         self.begin_doubt()
         raise Corrupt(LOST_LOG, "some of the log is missing; the index will be rebuilt")
 
-    def list_segments(self, *, without: int = 0) -> None:
-        """Write the list of existing segments, or raise OSError.
-
-        `without` names a segment to omit because it is about to be deleted.
-        """
-        sizes = self.log.sizes
-        active = max(sizes)
-        listed_sizes = {
-            number: size for number, size in sizes.items() if size and number != without
-        }
-        if (list(listed_sizes), active) == self._listed:
-            return
-        self._listed = None
-        if write_list(self.disk, listed_sizes, active):
-            self._listed = (list(listed_sizes), active)
-        elif without:  # The segment's space must be freed even if the list cannot be written.
-            self.disk.remove(LIST_PATH)
-
     def _load(self) -> tuple[int, int]:
         """Load the index's metadata and return the log position up to which it is complete.
 
@@ -341,12 +286,12 @@ class Device:
         """
         kind = scanned.header.kind
         if kind == records.REGISTER:
-            apply_register(self, scanned, body)
+            apply_register(self, self.generation, self.damage, scanned, body)
         elif kind == records.BLOB:
-            self._apply_blob(scanned)
+            apply_blob(self, self.damage, scanned)
         elif kind in {records.DROP, records.DROP_PIECES}:
             for target in records.pieces_of(kind, scanned.head):
-                self._apply_drop(scanned, target)
+                apply_drop(self, self.damage, scanned, target)
         elif kind == records.FENCE:
             self._apply_fence(scanned)
         elif kind == records.GENERATION:
@@ -366,140 +311,15 @@ class Device:
         if self._uncommitted % COMMIT_RECORDS == 0:
             self.commit_index()
 
-    def count_register(
-        self, range_id: bytes, name: bytes, old: RegisterRow | None, new: RegisterRow | None
-    ) -> None:
-        """Update a range's statistics when one of its rows is replaced."""
-        stats = self.stats(range_id)
-        count, size = stats.live_count, stats.size_bytes
-        digest = int.from_bytes(stats.digest, "big")
-        for row, sign in ((old, -1), (new, 1)):
-            if row is not None:
-                row_digest = self.register_digest(name, row.ballot, damaged=row.damaged)
-                digest ^= int.from_bytes(row_digest, "big")
-                count += sign * bool(row.flags & wire.LIVE)
-                if row.flags & (wire.LIVE | wire.HIDDEN):
-                    size = (size + sign * row.size) % rows.SIZES
-        top = stats.top if new is None or new.ballot < stats.top else new.ballot
-        stored_count = stats.held + (old is None) - (new is None)
-        row_now = StatsRow(
-            count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
-        )
-        self._ranges.put(range_id, row_now)
-
-    def _apply_blob(self, scanned: Scanned) -> None:
-        self.damage.clear_piece(scanned.key)
-        partition = self.partition_of(scanned.key[: wire.BLOB_ID_BYTES])
-        key = rows.blob_prefix(partition, scanned.key)
-        value = self.index.get(key)
-        if value is not None:
-            old = rows.unpack_blob(value)
-            if old.place == scanned.place:
-                return
-            self.account_segment(old.place, -1)
-            partition_digest.count_piece(self.index, partition, scanned.key, old, sign=-1)
-        else:
-            self.blob_count += 1
-        header = scanned.header
-        head = records.decode_blob_head(scanned.head)
-        stamp = head.stamp if value is None else max(head.stamp, old.stamp)
-        row = BlobRow(
-            scanned.place,
-            header.head_bytes,
-            header.body_bytes,
-            header.wall_us,
-            head.policy,
-            head.total,
-            stamp=stamp,
-        )
-        self.index.put(key, rows.pack_blob(row))
-        partition_digest.count_piece(self.index, partition, scanned.key, row, sign=1)
-        self.account_segment(scanned.place, 1)
-
-    def mark_bad(self, key: bytes, row: BlobRow) -> None:
-        """Mark a piece as corrupt, so that it counts as missing until it is rewritten."""
-        partition = self.partition_of(key[: wire.BLOB_ID_BYTES])
-        partition_digest.count_piece(self.index, partition, key, row, sign=-1)
-        self.index.put(rows.blob_prefix(partition, key), rows.pack_blob(row._replace(bad=True)))
-        self._uncommitted += 1
-
-    def _apply_drop(self, scanned: Scanned, target: bytes) -> None:
-        """Remove a blob or piece from the index if it precedes the record's limit."""
-        limit = records.drop_limit(scanned.key) or scanned.place
-        partition = self.partition_of(target[: wire.BLOB_ID_BYTES])
-        prefix = rows.blob_prefix(partition, target)
-        for key, value in list(self.index.scan(prefix, prefix + b"\xff\xff")):
-            row = rows.unpack_blob(value)
-            if row.place < limit:
-                piece = key[rows.PARTITIONED_BYTES :]
-                self.account_segment(row.place, -1)
-                self.index.delete(key)
-                self.blob_count -= 1
-                partition_digest.count_piece(self.index, partition, piece, row, sign=-1)
-                self.damage.clear_piece(piece)
-
     def _apply_fence(self, scanned: Scanned) -> None:
         stats = self.stats(scanned.key)
         stage = int.from_bytes(scanned.head, "big")
         self._ranges.put(scanned.key, stats._replace(stage=max(stats.stage, stage)))
 
-    def partition_of(self, placement_key: bytes) -> int:
-        """Return the ring partition of a blob ID or range ID."""
-        value: int = xxhash.xxh3_64_intdigest(placement_key, self.identity.seed)
-        return value >> (64 - self.identity.part_power)
-
-    def blob_key(self, blob: bytes, fragment: int) -> bytes:
-        """Return the index key of a piece."""
-        return rows.blob_key(self.partition_of(blob), blob, fragment)
-
-    def account_segment(self, position: LogPosition, sign: int) -> None:
-        """Add (`sign` 1) or subtract (`sign` -1) a record from its segment's live bytes."""
-        live = self._segment_live.get(position.segment, 0) + sign * position.length
-        self._segment_live[position.segment] = live
-        self._segments_dirty.add(position.segment)
-
     @property
     def stored_ceiling_us(self) -> int:
         """The highest promise ceiling in the log."""
         return self._stored_ceiling_us
-
-    # -- Statistics -------------------------------------------------------------------------------
-
-    def stats(self, range_id: bytes) -> StatsRow:
-        """Return the statistics and ballot stage of a range."""
-        return self._ranges.get(range_id)
-
-    def put_stats(self, range_id: bytes, row: StatsRow) -> None:
-        """Replace the statistics of a range."""
-        self._ranges.put(range_id, row)
-
-    def ranges(self) -> list[bytes]:
-        """Return the IDs of all ranges on this device."""
-        return self._ranges.known()
-
-    def flush_stats(self) -> None:
-        """Write changed statistics and their tallies to the index, so that scans are complete."""
-        self._ranges.flush()
-
-    def segment_live(self, number: int) -> int:
-        """Return the number of bytes in a segment that the index still references."""
-        return self._segment_live.get(number, 0)
-
-    def remove_segment(self, number: int) -> None:
-        """Delete a sealed segment that the index no longer references."""
-        self._segment_live.pop(number, None)
-        self.punched.pop(number, None)
-        self.carried.pop(number, None)
-        self._segments_dirty.discard(number)
-        self.index.delete(rows.segment_key(number))
-        self.unhinted.discard(number)
-        self.disk.remove(hint_path(number))
-        self.log.remove(number)
-
-    @property
-    def live_bytes(self) -> int:
-        """The total size of all live records in bytes."""
-        return sum(self._segment_live.values())
 
     def commit_index(self) -> None:
         """Commit all applied records to the index, together with the log position.
@@ -724,57 +544,9 @@ class Device:
         key = b"" if limit is None else records.encode_drop_limit(limit)
         self.write(records.DROP_PIECES, key, b"".join(pieces), (), written)
 
-    def dropping(self, piece: bytes) -> bool:
-        """Return True if a drop of this piece is being written.
-
-        A record appended now would follow that drop.
-        """
-        return piece in self._dropping or piece[: wire.BLOB_ID_BYTES] in self._dropping
-
-    def has_good(self, blob: bytes, fragment: int) -> bool:
-        """Return True if a piece is stored and is not marked as corrupt."""
-        row = self.blob(blob, fragment)
-        return row is not None and not row.bad
-
-    def has_any(self, blob: bytes) -> bool:
-        """Return True if any fragment of a blob is stored or being written."""
-        return blob in self._incoming or bool(self.pieces(blob))
-
-    def incoming(self, blob: bytes) -> bool:
-        """Return True if a piece of this blob is being written."""
-        return blob in self._incoming
-
     def write_ceiling(self, ceiling_us: int, done: Callable[[OSError | None], None]) -> None:
         """Write a promise ceiling durably."""
         self.write(records.CEILING, b"", ceiling_us.to_bytes(8, "big"), (), done)
-
-    # -- Reading ----------------------------------------------------------------------------------
-
-    def register(self, range_id: bytes, name: bytes) -> RegisterRow | None:
-        """Return the index row of a register, or None if it is not stored."""
-        value = self.index.get(rows.register_key(range_id, name))
-        return None if value is None else rows.unpack_register(value)
-
-    def blob(self, blob: bytes, fragment: int) -> BlobRow | None:
-        """Return the index row of a blob fragment, or None if it is not stored."""
-        value = self.index.get(self.blob_key(blob, fragment))
-        return None if value is None else rows.unpack_blob(value)
-
-    def points_to(self, scanned: Scanned) -> bool:
-        """Return True if the index references this log record for its register or blob."""
-        key = scanned.key
-        row: RegisterRow | BlobRow | None = None
-        if scanned.header.kind == records.REGISTER:
-            row = self.register(key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :])
-        elif scanned.header.kind == records.BLOB:
-            row = self.blob(key[:-1], key[-1])
-        return row is not None and row.place == scanned.place
-
-    def pieces(self, blob: bytes) -> list[tuple[bytes, BlobRow]]:
-        """Return the index keys and rows of all stored fragments of a blob."""
-        prefix = rows.blob_prefix(self.partition_of(blob), blob)
-        entries = self.index.scan(prefix, prefix + b"\xff\xff")
-        return [(key, rows.unpack_blob(value)) for key, value in entries]
 
     def status(self) -> wire.DeviceStatus:
         """Return the device's usage and health counters."""

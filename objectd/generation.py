@@ -16,16 +16,14 @@ from __future__ import annotations
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from objectd import wire
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.segment_scanner import Scanned
-
-if TYPE_CHECKING:
-    from objectd.device import Device
 
 Done = Callable[[OSError | None], None]
 STATE_KEY = rows.META_TABLE + b"generation"
@@ -48,7 +46,7 @@ class Generation:
     `number` is the value in the index, and `coming` includes raises that are still being written.
     """
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: IndexedLog) -> None:
         self._device = device
         self._touching: Counter[bytes] = Counter()
         self.number = 0

@@ -12,7 +12,16 @@ from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
-from objectd.device import DeviceIdentity
+
+
+class DeviceIdentity(msgspec.Struct, frozen=True):
+    """The identity of a device, stored in a file at its root and checked at every start."""
+
+    device: int
+    name: str
+    installation: str
+    part_power: int
+    seed: int
 
 
 class _IdentityFile(msgspec.Struct, frozen=True):

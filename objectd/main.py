@@ -26,8 +26,8 @@ from core.observability.metrics import Metrics
 from core.real import RealDisk, RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
 from core.runtime import daemon
-from objectd.device import Device, DeviceIdentity
-from objectd.identity import read_identity, refresh_identity, write_identity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity, read_identity, refresh_identity, write_identity
 from objectd.index.lmdb import LmdbError, LmdbIndex
 from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance

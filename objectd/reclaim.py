@@ -12,19 +12,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from core.ballot import ZERO, stage_of
 from objectd import wire
+from objectd.damage import Damage
+from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import Scanned
 from objectd.rpc.in_flight import while_counted
-
-if TYPE_CHECKING:
-    from objectd.device import Device
 
 Done = Callable[[OSError | None], None]
 Name = tuple[bytes, bytes]  # A name and its ballot.
@@ -34,8 +33,10 @@ SCANNED_MAX = 5000  # Maximum rows scanned per page of tombstones.
 class Reclaim:
     """The range floors and tombstone removal of one device."""
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: IndexedLog, generation: Generation, damage: Damage) -> None:
         self._device = device
+        self._generation = generation
+        self._damage = damage
         self._coming: dict[bytes, bytes] = {}
         self._forgetting: Counter[bytes] = Counter()  # Keyed by range ID plus name.
 
@@ -77,11 +78,11 @@ class Reclaim:
         device.index.delete(key)
         if row.expires_s:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))
-        device.generation.replacing(row)
+        self._generation.replacing(row)
         device.register_count -= 1
         device.account_segment(row.place, -1)
         device.count_register(range_id, name, row, None)
-        device.damage.register_replaced(key)
+        self._damage.register_replaced(key)
 
     # -- Writing ----------------------------------------------------------------------------------
 

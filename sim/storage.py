@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 
 from core.errors import Corrupt, Unavailable
 from objectd.acceptor import RANGE_END
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index import rows
 from objectd.index.interface import MADE_AGAIN
 from objectd.index.memory import MemoryIndex

@@ -17,8 +17,8 @@ from cli.fsck.findings import Report
 from core.errors import Conflict, Corrupt, NotFound
 from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
-from objectd.device import Device, DeviceIdentity
-from objectd.identity import read_identity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity, read_identity
 from objectd.index.interface import LOST_LOG, MADE_AGAIN
 from objectd.index.lmdb import LmdbIndex, copy_trusted
 from objectd.log.segment_list import write_list

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from objectd import wire
+from objectd.damage import Damage
+from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.segment_scanner import Scanned
 
-if TYPE_CHECKING:
-    from objectd.device import Device
 
-
-def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
+def apply_register(
+    device: IndexedLog, generation: Generation, damage: Damage, scanned: Scanned, body: bytes
+) -> None:
     """Update a register's row from a record. The highest ballot wins in any order."""
     head = records.decode_register_head(scanned.head)
     range_id, name = scanned.key[: wire.RANGE_BYTES], scanned.key[wire.RANGE_BYTES :]
@@ -28,7 +28,7 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
             return  # A damaged copy never replaces an intact one.
         device.account_segment(old.place, -1)
         if old.ballot < head.ballot:
-            device.generation.replacing(old)
+            generation.replacing(old)
         if old.expires_s:
             device.index.delete(rows.expiry_key(old.expires_s, range_id, name))
     else:
@@ -56,6 +56,6 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
     device.account_segment(scanned.place, 1)
     device.count_register(range_id, name, old, row)
     if damaged:
-        device.damage.queue_register_repair(range_id, name)
+        damage.queue_register_repair(range_id, name)
     else:
-        device.damage.register_replaced(key)
+        damage.register_replaced(key)

@@ -11,27 +11,18 @@ small enough to save time.
 
 from __future__ import annotations
 
-import asyncio
 import itertools
-import logging
 import struct
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import xxhash
 
 from core.errors import Corrupt
-from core.limits import MIB
 from objectd.index import rows
 from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, LogPosition
 from objectd.log.segment_scanner import Scanned
 from objectd.log.writer import DIRECTORY, Log
-
-if TYPE_CHECKING:
-    from objectd.device import Device
-
-log = logging.getLogger("ringstack.objectd")
 
 MAGIC = b"RSHT"
 VERSION = 1
@@ -42,11 +33,7 @@ _ENTRY = struct.Struct(
 IN_LOG = 0xFFFFFFFF  # The body must be read from the log.
 SUM_BYTES = 16
 WORTH_SHARE = 8  # A hint saves nothing unless it is this many times shorter than its segment.
-RATE_BYTES_S = 64 * MIB
 BATCH_RECORDS = 256
-# Pause as a multiple of the batch duration. Hints are not urgent, and small records cost more time
-# than their size suggests.
-RESTS = 9
 
 # A record, and the prefix of a register's body if the hint includes it.
 Hinted = tuple[Scanned, bytes | None]
@@ -152,43 +139,3 @@ class HintWriter:
         start = _HEADER.pack(MAGIC, VERSION, segment_bytes, self._count)
         data = b"".join((start, *self._parts))
         return data + xxhash.xxh3_128_digest(data)
-
-
-async def write_missing(device: Device) -> int:
-    """Write hints for sealed segments that have none, and return how many.
-
-    Raises:
-        OSError: A disk operation failed.
-    """
-    written = 0
-    existing_files = set(device.disk.list_directory(DIRECTORY))
-    for segment in device.log.segments:
-        if segment == device.log.active or segment in device.unhinted:
-            continue
-        # After this pass the segment either has a hint or is not worth one.
-        device.unhinted.add(segment)
-        if hint_path(segment).removeprefix(f"{DIRECTORY}/") not in existing_files:
-            written += await _write(device, segment)
-    return written
-
-
-async def _write(device: Device, segment: int) -> bool:
-    loop = asyncio.get_running_loop()
-    writer = HintWriter(device.log, segment)
-    try:
-        began_s = loop.time()
-        while passed := await device.env.offload(writer.step):
-            if not writer.worth_it:
-                return False
-            await asyncio.sleep(max(passed / RATE_BYTES_S, RESTS * (loop.time() - began_s)))
-            began_s = loop.time()
-    except Corrupt as error:
-        log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)
-        return False
-    if segment not in device.log.segments:  # Compaction removed the segment meanwhile.
-        return False
-    data = writer.finish()
-    await device.env.offload(lambda: device.disk.write_file(hint_path(segment), data))
-    if segment not in device.log.segments:
-        device.disk.remove(hint_path(segment))
-    return True

@@ -31,9 +31,9 @@ from objectd.device import INDEX_ROOM_BYTES, LOW_BYTES, Device
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW
 from objectd.index.segment_rows import mark, read_indexed_record, rows_of
-from objectd.log import hints
 from objectd.log import record as records
 from objectd.log.segment_scanner import Scanned
+from objectd.maintenance import hint_files
 from objectd.maintenance.hole_punch import punch_dead_blobs
 
 log = logging.getLogger("ringstack.objectd")
@@ -434,7 +434,7 @@ async def upkeep(device: Device) -> None:
     device.aside_bytes = await device.env.offload(device.disk.set_aside)
     while await compact_once(device) is not None:
         pass
-    await hints.write_missing(device)
+    await hint_files.write_missing(device)
     await device.env.offload(device.list_segments)
 
 

@@ -18,7 +18,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from core.ballot import pack_ballot
 from core.checksum import block_sums
 from objectd import wire
-from objectd.device import FULL_RESERVE_BYTES, Device, DeviceIdentity
+from objectd.device import FULL_RESERVE_BYTES, Device
+from objectd.identity import DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.log.hints import HintWriter, hint_path
 from objectd.maintenance import compact

@@ -15,7 +15,8 @@ from core.ballot import pack_ballot
 from core.checksum import block_sums
 from core.errors import Corrupt
 from objectd import wire
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.log import record as records
 from objectd.state import DeviceState, save_state

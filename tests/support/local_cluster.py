@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Self
 
 from core.real import RealDisk, RealEnv
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer

@@ -15,8 +15,7 @@ from core.data_format import DATA_FORMAT
 from core.errors import Corrupt, Refused
 from core.installation import CONFIG, IDENTITY, Installation
 from core.rpc import frame
-from objectd.device import DeviceIdentity
-from objectd.identity import read_identity
+from objectd.identity import DeviceIdentity, read_identity
 from objectd.main import check_identity
 from tests.unit.noded.cluster import create_primary
 

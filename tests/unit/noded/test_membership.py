@@ -21,7 +21,7 @@ from noded.conductor import RingFiles
 from noded.gossip import take_roster
 from noded.main import release_removed_devices, welcome
 from noded.primary import TOKEN_S
-from objectd.device import DeviceIdentity
+from objectd.identity import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore

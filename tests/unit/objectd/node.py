@@ -12,7 +12,8 @@ from core.checksum import block_sums
 from core.rpc.frame import Frame
 from core.rpc.link import Link
 from objectd import wire
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.interface import Index
 from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from core.limits import MIB
 from objectd import wire
 from objectd.log import hints
-from objectd.maintenance import compact
+from objectd.maintenance import compact, hint_files
 from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import GRAVE, RANGE, raise_floor, reclaim, seal
@@ -50,8 +50,8 @@ def test_index_built_with_hints_equals_index_built_without() -> None:
         await fill(node)
         await node.restart(power_loss=True)
         without = rows_of(node)
-        assert await hints.write_missing(node.device) == 1
-        assert await hints.write_missing(node.device) == 0
+        assert await hint_files.write_missing(node.device) == 1
+        assert await hint_files.write_missing(node.device) == 0
         hint = hint_of(node)
         assert hint is not None
         assert len(hint) * hints.WORTH_SHARE < node.device.log.segment_bytes(1)
@@ -79,7 +79,7 @@ def test_invalid_hint_is_ignored(data: st.DataObject) -> None:
 
     async def work(node: Node) -> None:
         await fill(node)
-        await hints.write_missing(node.device)
+        await hint_files.write_missing(node.device)
         hint = hint_of(node)
         assert hint is not None
         size = node.device.log.segment_bytes(1)
@@ -108,7 +108,7 @@ def test_segment_of_small_records_gets_no_hint() -> None:
         for number in range(300):
             await node.accept(b"%d" % number, ballot(5), body_parts(number))
         await seal(node)
-        assert await hints.write_missing(node.device) == 0
+        assert await hint_files.write_missing(node.device) == 0
         assert hint_of(node) is None
 
     on_node(work)
@@ -118,7 +118,7 @@ def test_hint_is_removed_with_its_segment() -> None:
 
     async def work(node: Node) -> None:
         await fill(node)
-        await hints.write_missing(node.device)
+        await hint_files.write_missing(node.device)
         assert hint_of(node) is not None
         await compact.compact_segment(node.device, 1)
         assert hint_of(node) is None

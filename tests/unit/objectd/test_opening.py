@@ -14,8 +14,8 @@ from cli.cloud.init_data_dir import install
 from core.errors import Conflict, Corrupt
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
-from objectd.device import Device, DeviceIdentity
-from objectd.identity import read_identity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity, read_identity
 from objectd.log import record as records
 from objectd.main import Opening, check_device_path, check_identity, lock_device, open_device
 from objectd.maintenance.compact import upkeep

@@ -15,7 +15,8 @@ import pytest
 
 from core.ballot import pack_ballot
 from objectd import wire
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
 from objectd.rpc.ring import ANSWER_S, joined

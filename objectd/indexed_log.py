@@ -1,0 +1,225 @@
+"""A device's log and index, with the lookups and accounting that its components share.
+
+`Device` extends `IndexedLog` with recovery and the write path. Components that `Device` owns, such
+as `Damage`, `Generation` and `Reclaim`, depend only on this module.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable
+
+import xxhash
+
+from core.env import Buffer, Disk, Env
+from objectd import wire
+from objectd.identity import DeviceIdentity
+from objectd.index import partition_digest, rows
+from objectd.index.interface import Index
+from objectd.index.range_stats import RangeStats
+from objectd.index.rows import BlobRow, RegisterRow, StatsRow
+from objectd.log import record as records
+from objectd.log.hints import hint_path
+from objectd.log.record import LogPosition
+from objectd.log.segment_list import PATH as LIST_PATH
+from objectd.log.segment_list import write_list
+from objectd.log.segment_scanner import Scanned
+from objectd.log.writer import Log
+
+
+class IndexedLog(ABC):
+    """A log and the index derived from it. `Device` is the only implementation."""
+
+    register_digest = staticmethod(rows.register_digest)
+
+    def __init__(
+        self, env: Env, disk: Disk, index: Index, identity: DeviceIdentity, log_key: bytes
+    ) -> None:
+        self.env = env
+        self.disk = disk
+        self.index = index
+        self.identity = identity
+        self.log = Log(disk, log_key)
+        # The last written segment list, and the active segment.
+        self._listed: tuple[list[int], int] | None = None
+        self._ranges = RangeStats(index, self.partition_of)
+        self._segment_live: dict[int, int] = {}
+        self._segments_dirty: set[int] = set()
+        self._uncommitted = 0
+        self.blob_count = 0
+        self.register_count = 0
+        self._dropping: Counter[bytes] = Counter()
+        self._incoming: Counter[bytes] = Counter()
+        self.rebuilding = False
+        self.unhinted: set[int] = set()  # Sealed segments that need no hint file.
+        # Segments that cannot be compacted, with their live bytes.
+        self.stuck_segments: dict[int, int] = {}
+        # By segment, the bytes of state that compaction carried into it, and the time before which
+        # it is not rechecked.
+        self.carried: dict[int, tuple[int, float]] = {}
+        # Live bytes of each segment when its dead blobs were last punched out.
+        self.punched: dict[int, int] = {}
+
+    @abstractmethod
+    def write(
+        self,
+        kind: int,
+        key: bytes,
+        head: bytes,
+        body: tuple[Buffer, ...],
+        done: Callable[[OSError | None], None],
+        durable: Callable[[], None] | None = None,
+        *,
+        alone: bool = False,
+    ) -> None:
+        """Append a record, call `durable` once it is synced, apply it, then call `done`."""
+
+    # -- Lookups ----------------------------------------------------------------------------------
+
+    def partition_of(self, placement_key: bytes) -> int:
+        """Return the ring partition of a blob ID or range ID."""
+        value: int = xxhash.xxh3_64_intdigest(placement_key, self.identity.seed)
+        return value >> (64 - self.identity.part_power)
+
+    def blob_key(self, blob: bytes, fragment: int) -> bytes:
+        """Return the index key of a piece."""
+        return rows.blob_key(self.partition_of(blob), blob, fragment)
+
+    def register(self, range_id: bytes, name: bytes) -> RegisterRow | None:
+        """Return the index row of a register, or None if it is not stored."""
+        value = self.index.get(rows.register_key(range_id, name))
+        return None if value is None else rows.unpack_register(value)
+
+    def blob(self, blob: bytes, fragment: int) -> BlobRow | None:
+        """Return the index row of a blob fragment, or None if it is not stored."""
+        value = self.index.get(self.blob_key(blob, fragment))
+        return None if value is None else rows.unpack_blob(value)
+
+    def points_to(self, scanned: Scanned) -> bool:
+        """Return True if the index references this log record for its register or blob."""
+        key = scanned.key
+        row: RegisterRow | BlobRow | None = None
+        if scanned.header.kind == records.REGISTER:
+            row = self.register(key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :])
+        elif scanned.header.kind == records.BLOB:
+            row = self.blob(key[:-1], key[-1])
+        return row is not None and row.place == scanned.place
+
+    def pieces(self, blob: bytes) -> list[tuple[bytes, BlobRow]]:
+        """Return the index keys and rows of all stored fragments of a blob."""
+        prefix = rows.blob_prefix(self.partition_of(blob), blob)
+        entries = self.index.scan(prefix, prefix + b"\xff\xff")
+        return [(key, rows.unpack_blob(value)) for key, value in entries]
+
+    def dropping(self, piece: bytes) -> bool:
+        """Return True if a drop of this piece is being written.
+
+        A record appended now would follow that drop.
+        """
+        return piece in self._dropping or piece[: wire.BLOB_ID_BYTES] in self._dropping
+
+    def has_good(self, blob: bytes, fragment: int) -> bool:
+        """Return True if a piece is stored and is not marked as corrupt."""
+        row = self.blob(blob, fragment)
+        return row is not None and not row.bad
+
+    def has_any(self, blob: bytes) -> bool:
+        """Return True if any fragment of a blob is stored or being written."""
+        return blob in self._incoming or bool(self.pieces(blob))
+
+    def incoming(self, blob: bytes) -> bool:
+        """Return True if a piece of this blob is being written."""
+        return blob in self._incoming
+
+    # -- Accounting -------------------------------------------------------------------------------
+
+    def stats(self, range_id: bytes) -> StatsRow:
+        """Return the statistics and ballot stage of a range."""
+        return self._ranges.get(range_id)
+
+    def put_stats(self, range_id: bytes, row: StatsRow) -> None:
+        """Replace the statistics of a range."""
+        self._ranges.put(range_id, row)
+
+    def ranges(self) -> list[bytes]:
+        """Return the IDs of all ranges on this device."""
+        return self._ranges.known()
+
+    def flush_stats(self) -> None:
+        """Write changed statistics and their tallies to the index, so that scans are complete."""
+        self._ranges.flush()
+
+    def count_register(
+        self, range_id: bytes, name: bytes, old: RegisterRow | None, new: RegisterRow | None
+    ) -> None:
+        """Update a range's statistics when one of its rows is replaced."""
+        stats = self.stats(range_id)
+        count, size = stats.live_count, stats.size_bytes
+        digest = int.from_bytes(stats.digest, "big")
+        for row, sign in ((old, -1), (new, 1)):
+            if row is not None:
+                row_digest = self.register_digest(name, row.ballot, damaged=row.damaged)
+                digest ^= int.from_bytes(row_digest, "big")
+                count += sign * bool(row.flags & wire.LIVE)
+                if row.flags & (wire.LIVE | wire.HIDDEN):
+                    size = (size + sign * row.size) % rows.SIZES
+        top = stats.top if new is None or new.ballot < stats.top else new.ballot
+        stored_count = stats.held + (old is None) - (new is None)
+        row_now = StatsRow(
+            count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
+        )
+        self._ranges.put(range_id, row_now)
+
+    def mark_bad(self, key: bytes, row: BlobRow) -> None:
+        """Mark a piece as corrupt, so that it counts as missing until it is rewritten."""
+        partition = self.partition_of(key[: wire.BLOB_ID_BYTES])
+        partition_digest.count_piece(self.index, partition, key, row, sign=-1)
+        self.index.put(rows.blob_prefix(partition, key), rows.pack_blob(row._replace(bad=True)))
+        self._uncommitted += 1
+
+    # -- Segments ---------------------------------------------------------------------------------
+
+    def account_segment(self, position: LogPosition, sign: int) -> None:
+        """Add (`sign` 1) or subtract (`sign` -1) a record from its segment's live bytes."""
+        live = self._segment_live.get(position.segment, 0) + sign * position.length
+        self._segment_live[position.segment] = live
+        self._segments_dirty.add(position.segment)
+
+    def segment_live(self, number: int) -> int:
+        """Return the number of bytes in a segment that the index still references."""
+        return self._segment_live.get(number, 0)
+
+    def remove_segment(self, number: int) -> None:
+        """Delete a sealed segment that the index no longer references."""
+        self._segment_live.pop(number, None)
+        self.punched.pop(number, None)
+        self.carried.pop(number, None)
+        self._segments_dirty.discard(number)
+        self.index.delete(rows.segment_key(number))
+        self.unhinted.discard(number)
+        self.disk.remove(hint_path(number))
+        self.log.remove(number)
+
+    @property
+    def live_bytes(self) -> int:
+        """The total size of all live records in bytes."""
+        return sum(self._segment_live.values())
+
+    def list_segments(self, *, without: int = 0) -> None:
+        """Write the list of existing segments, or raise OSError.
+
+        `without` names a segment to omit because it is about to be deleted.
+        """
+        sizes = self.log.sizes
+        active = max(sizes)
+        listed_sizes = {
+            number: size for number, size in sizes.items() if size and number != without
+        }
+        if (list(listed_sizes), active) == self._listed:
+            return
+        self._listed = None
+        if write_list(self.disk, listed_sizes, active):
+            self._listed = (list(listed_sizes), active)
+        elif without:  # The segment's space must be freed even if the list cannot be written.
+            self.disk.remove(LIST_PATH)
