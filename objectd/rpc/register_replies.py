@@ -49,7 +49,7 @@ def reply_verified(
     row: RegisterRow,
     *,
     want: int,
-    told: RangeFence,
+    fence: RangeFence,
     data: bytes,
 ) -> None:
     """Verify a whole body read from the log, then send the requested part."""
@@ -61,4 +61,4 @@ def reply_verified(
         return
     front = row.summary_bytes + row.meta_bytes
     body = data if want == wire.WANT_ALL else data[:front]
-    connection.reply(call, wire.OK, encode_replica_state(row, told), body)
+    connection.reply(call, wire.OK, encode_replica_state(row, fence), body)

@@ -540,7 +540,7 @@ def test_slow_listing_is_not_cached_if_the_range_changed() -> None:
         client = Client()
         listing = wire.ListCall(RANGE, 0, wire.ANY_CONFIG, b"", b"", b"", b"", 1000, reverse=False)
         call = Frame(1, wire.LIST, 0, 0, 0, wire.encode(listing), b"")
-        node.server._list(node.device, client, call)  # type: ignore[arg-type]
+        node.server._operations[wire.LIST](node.device, client, call)  # type: ignore[arg-type]
         node.device.index.put(rows.register_key(RANGE, b"a"), rows.pack_register(live))
         node.device.count_register(RANGE, b"a", None, live)
         await client.answered.wait()

@@ -1,0 +1,445 @@
+"""RPC handlers for registers: prepare, accept, read and fence.
+
+A call on a register waits for any accept being written to it, so acceptor state never runs ahead of
+the disk. A fence applies as soon as its write is queued.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from core.ballot import ZERO, clock_of, config_of, pack_ballot, stage_of
+from core.env import Buffer
+from core.errors import Corrupt
+from core.rpc.frame import Frame
+from core.rpc.link import ReplySink, ServerConnection
+from objectd import wire
+from objectd.device import Device
+from objectd.index import rows
+from objectd.index.rows import RegisterRow
+from objectd.log import record as records
+from objectd.rpc.admission import (
+    harmless,
+    reserve_bytes,
+)
+from objectd.rpc.blobs import Spawn, status_of
+from objectd.rpc.register_replies import (
+    RangeFence,
+    encode_replica_state,
+    range_fence_of,
+    reply_verified,
+)
+from objectd.rpc.ring import RingCalls, Slot
+
+log = logging.getLogger("ringstack.objectd")
+
+# Flags that a record may have on the wire.
+FLAGS = wire.LIVE | wire.GONE | wire.NAMES | wire.HIDDEN
+
+
+class RegisterCalls:
+    """Handlers for the CASPaxos calls of all devices in one process.
+
+    `writing` maps each register with an accept in flight to the calls that wait for that accept.
+    """
+
+    def __init__(
+        self, ring: RingCalls, writing: dict[Slot, list[Callable[[], None]]], spawn: Spawn
+    ) -> None:
+        self._ring = ring
+        self._writing = writing
+        self._spawn = spawn
+        self._fencing: dict[tuple[int, bytes], int] = {}
+        self._ceiling_waiters: dict[int, list[Callable[[], None]]] = {}
+        self.operations: dict[int, Callable[[Device, ServerConnection, Frame], None]] = {
+            wire.PREPARE: self._prepare,
+            wire.PREPARE_SERIES: self._prepare_series,
+            wire.ACCEPT: self._accept,
+            wire.ACCEPT_ALL: self._accept_all,
+            wire.READ: self._read,
+            wire.FENCE: self._fence,
+        }
+
+    def _defer(self, device: Device, key: bytes, retry: Callable[[], None]) -> bool:
+        """Queue `retry` behind this register's in-flight accept, if any.
+
+        Return True if it was queued.
+        """
+        waiting = self._writing.get((device.identity.device, key))
+        if waiting is None:
+            return False
+        waiting.append(retry)
+        return True
+
+    def reject_stale(
+        self, device: Device, connection: ReplySink, call: Frame, range_id: bytes, stage: int
+    ) -> bool:
+        """Reply STALE and return True if the range is fenced at a stage above `stage`."""
+        pending_stage = self._fencing.get((device.identity.device, range_id), 0)
+        fenced_stage = max(device.stats(range_id).stage, pending_stage)
+        if stage >= fenced_stage:
+            return False
+        rejection = wire.Rejection(pack_ballot(fenced_stage, 0, 0))
+        connection.reply(call, wire.STALE, wire.encode(rejection))
+        return True
+
+    def _prepare(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        message = wire.decode_prepare(call.head)
+        key = rows.register_key(message.range_id, message.name)
+        if self._defer(device, key, lambda: self._prepare(device, connection, call)):
+            return
+        ballot = message.ballot
+        if self._ring.misplaced(connection, call, message.range_id, config_of(ballot)):
+            return
+        if self.reject_stale(device, connection, call, message.range_id, stage_of(ballot)):
+            return
+        value = device.index.get(key)
+        row = None if value is None else rows.unpack_register(value)
+        acceptor = device.acceptor
+        blocking = acceptor.prepare_blocker(key, ballot, b"" if row is None else row.ballot)
+        floor = device.reclaim.floor(message.range_id)
+        if blocking is None and ballot <= floor:
+            blocking = floor
+        if blocking is not None:
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
+            return
+        if row is not None and row.damaged:
+            connection.reply(call, wire.CORRUPT)
+            return
+        if not self._may_promise(device, connection, call, message):
+            return
+        self._promise(device, key, ballot)
+        fence = range_fence_of(device, message.range_id)
+        self._reply_state(device, connection, call, row, want=message.want, fence=fence)
+
+    def _promise(self, device: Device, key: bytes, ballot: bytes) -> None:
+        """Promise a ballot, and raise the promise ceiling before it is reached."""
+        device.acceptor.promise(key, ballot)
+        ahead = device.acceptor.wants_ceiling(clock_of(ballot))
+        if ahead is not None and device.identity.device not in self._ceiling_waiters:
+            self._raise_ceiling(device, ahead, _nothing, _nothing)
+
+    def _prepare_series(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        """Promise all names of a range to a proposer that adds names from `first` on."""
+        message = wire.decode_prepare_series(call.head)
+        range_id, ballot = message.range_id, message.ballot
+        if max(len(message.first), len(message.end)) > rows.NAME_CUT_BYTES:
+            connection.reply(call, wire.BAD)  # Longer names are not stored in order.
+            return
+        start = rows.register_key(range_id, message.first)
+        end = rows.register_key(range_id, message.end)
+        for number, key in self._writing:
+            if number == device.identity.device and start <= key < end:
+                self._defer(device, key, lambda: self._prepare_series(device, connection, call))
+                return
+        if self._ring.misplaced(connection, call, range_id, config_of(ballot)):
+            return
+        if self.reject_stale(device, connection, call, range_id, stage_of(ballot)):
+            return
+        existing_ballot = next(
+            (rows.peek_ballot(value) for _, value in device.index.scan(start, end)), b""
+        )
+        blocking = device.acceptor.series_blocker(range_id, ballot, existing_ballot)
+        floor = device.reclaim.floor(range_id)
+        if blocking is None and ballot <= floor:
+            blocking = floor
+        if blocking is not None:
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
+        elif self._may_promise(device, connection, call, message):
+            self._promise(device, range_id, ballot)
+            fence = range_fence_of(device, range_id)
+            self._reply_state(device, connection, call, None, want=wire.WANT_BALLOT, fence=fence)
+
+    def _may_promise(
+        self,
+        device: Device,
+        connection: ServerConnection,
+        call: Frame,
+        message: wire.Prepare | wire.PrepareSeries,
+    ) -> bool:
+        """Return False if state must be persisted first; the call is then retried.
+
+        Promises are held only in memory. After a restart, the ceiling replaces a promise's clock,
+        and the fence replaces its stage, which outranks any clock.
+        """
+
+        def retry() -> None:
+            self.operations[call.operation](device, connection, call)
+
+        def failed() -> None:
+            connection.reply(call, wire.FAILED)
+
+        def on_written(error: OSError | None) -> None:
+            retry() if error is None else failed()
+
+        if message.generation > device.generation.pending_stage:
+            device.generation.raise_to(message.generation, on_written)
+            return False
+        stage = stage_of(message.ballot)
+        if stage > device.stats(message.range_id).stage:
+            self._write_fence(
+                device,
+                message.range_id,
+                stage,
+                on_written,
+            )
+            return False
+        needed = device.acceptor.needs_ceiling(message.ballot)
+        if needed is not None:
+            self._raise_ceiling(device, needed, retry, failed)
+            return False
+        return True
+
+    def _raise_ceiling(
+        self,
+        device: Device,
+        ceiling_us: int,
+        retry: Callable[[], None],
+        failed: Callable[[], None],
+    ) -> None:
+        """Sync a higher promise ceiling, then call `retry`, or `failed` on error."""
+        waiters = self._ceiling_waiters.get(device.identity.device)
+        if waiters is not None:
+            waiters.append(retry)
+            return
+        self._ceiling_waiters[device.identity.device] = [retry]
+
+        def done(error: OSError | None) -> None:
+            waiting = self._ceiling_waiters.pop(device.identity.device)
+            if error is None:
+                device.acceptor.ceiling_synced(ceiling_us)
+            else:
+                if device.log.failed is None:  # A failed log has already been reported.
+                    log.error("cannot sync a promise ceiling: %s", error)
+                failed()
+                waiting.pop(0)
+            for waiter in waiting:
+                waiter()
+
+        device.write_ceiling(ceiling_us, done)
+
+    def _accept_all(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        """Accept the same record under several names and send one reply."""
+        heads = wire.decode_accept_all(call.head).heads
+        combined = _CombinedReply(connection, len(heads))
+        for head in heads:
+            self._accept(device, combined, call._replace(head=head))
+
+    def _accept(self, device: Device, connection: ReplySink, call: Frame) -> None:
+        message = wire.decode_accept(call.head)
+        key = rows.register_key(message.range_id, message.name)
+        if self._defer(device, key, lambda: self._accept(device, connection, call)):
+            return
+        if not message.chosen and (
+            self._ring.misplaced(connection, call, message.range_id, config_of(message.ballot))
+            or self.reject_stale(
+                device, connection, call, message.range_id, stage_of(message.ballot)
+            )
+        ):
+            return
+        if message.summary_bytes + message.meta_bytes > len(call.body) or message.flags & ~FLAGS:
+            connection.reply(call, wire.BAD)
+            return
+        if wire.digest_of(call.body) != message.digest:
+            connection.reply(call, wire.CORRUPT)
+            return
+        value = device.index.get(key)
+        row = None if value is None else rows.unpack_register(value)
+        stored_ballot = ZERO if row is None else row.ballot
+        damaged = row is not None and row.damaged
+        # This is a retry after the first reply was lost.
+        if stored_ballot == message.ballot and not damaged:
+            connection.reply(call, wire.OK)
+            return
+        # A chosen record is already decided, so only a newer record can block it.
+        if message.chosen:
+            blocking = stored_ballot if stored_ballot > message.ballot else None
+        else:
+            blocking = device.acceptor.accept_blocker(key, message.ballot, stored_ballot)
+        floor = device.reclaim.floor(message.range_id)
+        if blocking is None and message.ballot <= floor and not harmless(message, floor):
+            blocking = floor
+        if blocking is not None:
+            connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
+            return
+        late = device.generation.rejection_status(message)
+        if late is not None:
+            connection.reply(call, late, wire.encode(wire.Rejection(message.ballot)))
+            return
+        size = len(call.body)
+        is_live = bool(message.flags & wire.LIVE)
+        if is_live and not device.has_space_for(size, reserve_bytes(message, size, row)):
+            connection.reply(call, wire.FULL)
+            return
+        if not message.chosen:
+            device.acceptor.accepting(key, message.ballot)
+        slot = (device.identity.device, key)
+        self._writing[slot] = []
+
+        replied = False
+
+        def durable() -> None:
+            nonlocal replied
+            replied = not device.broken
+            if replied:
+                connection.reply(call, wire.OK)
+
+        def done(error: OSError | None) -> None:
+            waiting = self._writing.pop(slot)
+            self._ring.written(slot)
+            if error is None:
+                device.acceptor.stored(key, message.ballot)
+            if not replied:
+                connection.reply(call, status_of(error))
+            for retry in waiting:
+                retry()
+
+        device.write_register(message, call.body, done, durable)
+
+    def _read(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        message = wire.decode_read(call.head)
+        key = rows.register_key(message.range_id, message.name)
+        if self._defer(device, key, lambda: self._read(device, connection, call)):
+            return
+        if self._ring.misplaced(connection, call, message.range_id, message.config):
+            return
+        if self.reject_stale(device, connection, call, message.range_id, message.stage):
+            return
+        value = device.index.get(key)
+        row = None if value is None else rows.unpack_register(value)
+        fence = range_fence_of(device, message.range_id)
+        self._reply_state(device, connection, call, row, want=message.want, fence=fence)
+
+    def _reply_state(
+        self,
+        device: Device,
+        connection: ServerConnection,
+        call: Frame,
+        row: RegisterRow | None,
+        *,
+        want: int,
+        fence: RangeFence,
+    ) -> None:
+        """Reply with the stored register state and the requested part of its body."""
+        if row is None:
+            head = (
+                _ABSENT_HEAD
+                if fence == _NO_FENCE
+                else wire.encode(wire.ReplicaState(*_ABSENT, *fence))
+            )
+            connection.reply(call, wire.OK, head)
+            return
+        if row.damaged:  # The accepted ballot is still known and is reported.
+            connection.reply(call, wire.CORRUPT, encode_replica_state(row, fence))
+            return
+        in_row = bool(row.meta) or not row.meta_bytes
+        if want == wire.WANT_BALLOT:
+            connection.reply(call, wire.OK, encode_replica_state(row, fence))
+        elif in_row and (want == wire.WANT_META or not row.inline_bytes):
+            connection.reply(
+                call, wire.OK, encode_replica_state(row, fence), row.summary + row.meta
+            )
+        else:
+            self._reply_logged(device, connection, call, row, want=want, fence=fence)
+
+    def _reply_logged(
+        self,
+        device: Device,
+        connection: ServerConnection,
+        call: Frame,
+        row: RegisterRow,
+        *,
+        want: int,
+        fence: RangeFence,
+    ) -> None:
+        """Reply with a body from the log, immediately if it is cached."""
+        try:
+            data = device.log.read_cached(row.place.segment, row.body_offset, row.total_body_bytes)
+        except (OSError, Corrupt):
+            data = None
+        if data is not None:
+            reply_verified(device, connection, call, row, want=want, fence=fence, data=data)
+            return
+        self._spawn(self._reply_read(device, connection, call, row, want=want, fence=fence))
+
+    async def _reply_read(
+        self,
+        device: Device,
+        connection: ServerConnection,
+        call: Frame,
+        row: RegisterRow,
+        *,
+        want: int,
+        fence: RangeFence,
+    ) -> None:
+        try:
+            data = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
+        except (OSError, Corrupt) as error:
+            log.error("a register cannot be read from %s: %s", device.identity.name, error)
+            connection.reply(call, wire.FAILED)
+            return
+        reply_verified(device, connection, call, row, want=want, fence=fence, data=data)
+
+    def _fence(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        message = wire.decode_fence(call.head)
+        if self._ring.misplaced(connection, call, message.range_id, message.config):
+            return
+        if self.reject_stale(device, connection, call, message.range_id, message.stage):
+            return
+        self._write_fence(
+            device,
+            message.range_id,
+            message.stage,
+            lambda error: connection.reply(call, status_of(error)),
+        )
+
+    def _write_fence(
+        self, device: Device, range_id: bytes, stage: int, done: Callable[[OSError | None], None]
+    ) -> None:
+        """Write a fence durably.
+
+        It takes effect immediately.
+
+        Otherwise, a later accept at an older stage would become durable after the fence, and a
+        listing that follows the fence could miss it.
+        """
+        slot = (device.identity.device, range_id)
+        self._fencing[slot] = max(stage, self._fencing.get(slot, 0))
+
+        def written(error: OSError | None) -> None:
+            if self._fencing.get(slot) == stage:
+                del self._fencing[slot]
+            done(error)
+
+        device.write(records.FENCE, range_id, stage.to_bytes(4, "big"), (), written)
+
+
+class _CombinedReply:
+    """Collector that sends one reply after all parts of a call have finished.
+
+    If any part failed, the reply has a failed part's status.
+    """
+
+    def __init__(self, connection: ReplySink, parts: int) -> None:
+        self._connection = connection
+        self._remaining = parts
+        self._result = (wire.OK, b"")
+
+    def reply(self, call: Frame, status: int, head: bytes = b"", body: Buffer = b"") -> None:
+        """Record one part's result, and send the reply after the last part."""
+        del body
+        if status != wire.OK:
+            self._result = (status, head)
+        self._remaining -= 1
+        if not self._remaining:
+            self._connection.reply(call, *self._result)
+
+
+_ABSENT_HEAD = wire.encode(wire.ReplicaState())
+_NO_FENCE = RangeFence(b"", 0)
+_ABSENT = (ZERO, 0, 0, 0, b"", 0, 0, 0)
+
+
+def _nothing() -> None:
+    """Do nothing (callback for a ceiling write that no call waits for)."""
