@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.index import rows
 from objectd.index.rows import BlobRow, RegisterRow
 from objectd.indexed_log import IndexedLog
@@ -49,8 +49,8 @@ class Damage:
     def __init__(self, device: IndexedLog) -> None:
         self._device = device
         self._tasks: set[asyncio.Task[None]] = set()
-        self.pieces: dict[bytes, wire.LostPiece] = {}  # By blob ID and fragment.
-        self.registers: dict[bytes, wire.LostRegister] = {}  # By index key.
+        self.pieces: dict[bytes, maintenance_wire.LostPiece] = {}  # By blob ID and fragment.
+        self.registers: dict[bytes, maintenance_wire.LostRegister] = {}  # By index key.
         self.found = 0  # Corrupt items found since the process started.
         # Segments whose record boundaries cannot all be determined.
         self.broken_segments: set[int] = set()
@@ -74,7 +74,7 @@ class Damage:
         self.found += 1
         self._device.mark_bad(key, row)
         if len(self.pieces) < TOLD_MAX:
-            self.pieces[key] = wire.LostPiece(blob, fragment, row.policy, row.total)
+            self.pieces[key] = maintenance_wire.LostPiece(blob, fragment, row.policy, row.total)
         task = asyncio.get_running_loop().create_task(self._keep(row.place))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -119,7 +119,7 @@ class Damage:
         """Queue a register that is marked as damaged for repair."""
         if len(self.registers) < TOLD_MAX:
             key = rows.register_key(range_id, name)
-            self.registers[key] = wire.LostRegister(range_id, name)
+            self.registers[key] = maintenance_wire.LostRegister(range_id, name)
 
     def clear_piece(self, key: bytes) -> None:
         """Remove a piece from the repair queue after it was rewritten or deleted."""
@@ -145,9 +145,11 @@ class Damage:
             self._device.log.failed = error
         return False
 
-    def told(self, limit: int) -> wire.Damages:
+    def told(self, limit: int) -> maintenance_wire.Damages:
         """Return unrepaired damage, starting with the least recently reported items."""
-        return wire.Damages(_rotated(self.pieces, limit), _rotated(self.registers, limit))
+        return maintenance_wire.Damages(
+            _rotated(self.pieces, limit), _rotated(self.registers, limit)
+        )
 
     async def _keep(self, position: LogPosition) -> None:
         device, disk = self._device, self._device.disk

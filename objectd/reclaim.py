@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from core.ballot import ZERO, stage_of
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.damage import Damage
 from objectd.generation import Generation
 from objectd.index import rows
@@ -151,7 +151,7 @@ class Reclaim:
             tombstone_flags.append(bool(gone))
         return tombstone_flags
 
-    def tombstones(self, message: wire.TombstonesCall) -> wire.Tombstones:
+    def tombstones(self, message: maintenance_wire.TombstonesCall) -> maintenance_wire.Tombstones:
         """Return a page of tombstones.
 
         `after` is an index key, so paging is stable under concurrent changes.
@@ -163,8 +163,8 @@ class Reclaim:
         scan = self._device.index.scan(start, base + b"\xff" * 24)
         for looked, (key, value) in enumerate(scan):
             if looked == SCANNED_MAX:
-                return wire.Tombstones(page, last)
+                return maintenance_wire.Tombstones(page, last)
             last = key[len(base) :]
             if rows.peek_flags(value) & wire.GONE and rows.peek_ballot(value) <= message.upto:
                 page.append((rows.peek_name(value) or last, rows.peek_ballot(value)))
-        return wire.Tombstones(page, b"")
+        return maintenance_wire.Tombstones(page, b"")

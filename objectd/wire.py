@@ -1,7 +1,7 @@
 """Messages between the store client and objectd, and their codec. Pure.
 
-This is the only `objectd` module that other packages may import. Heads are msgpack arrays, and
-bodies are raw bytes.
+The store client imports only this module and `objectd.maintenance_wire`, which has the messages of
+background jobs. Heads are msgpack arrays, and bodies are raw bytes.
 
 A register's body joins three byte strings: `summary` (shown in listings), `meta` (the whole record)
 and `inline` (a small object's data). The head carries their lengths and one xxh3-128 digest over
@@ -61,8 +61,8 @@ ACCEPT_ALL = 42
 
 # Reply statuses.
 OK = 0
-REFUSED = 1  # A higher ballot is promised or stored. The head is a Refusal.
-# The range is fenced at a later stage. The head is a Refusal with that stage's ballot.
+REFUSED = 1  # A higher ballot is promised or stored. The head is a Rejection.
+# The range is fenced at a later stage. The head is a Rejection with that stage's ballot.
 STALE = 2
 ABSENT = 3  # The blob does not exist.
 FULL = 4  # The device has no free space.
@@ -104,9 +104,6 @@ Byte = Annotated[int, msgspec.Meta(ge=0, le=0xFF)]
 Short = Annotated[int, msgspec.Meta(ge=0, le=SUMMARY_BYTES_MAX)]
 Word = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
-After = Annotated[
-    bytes, msgspec.Meta(max_length=17)
-]  # An ID with an optional fragment number. Empty means from the start.
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True):
@@ -225,52 +222,6 @@ class Fence(msgspec.Struct, array_like=True, frozen=True):
     config: Word
 
 
-class Floor(msgspec.Struct, array_like=True, frozen=True):
-    """Request to durably stop promising and accepting at or below `floor` in a range.
-
-    `known` is a floor that every replica has had. A replica without it was restored from an older
-    copy and enters the doubt state.
-    """
-
-    range_id: Id
-    config: Word
-    floor: Id
-    known: bytes = b""
-
-
-class TombstonesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for a page of a range's tombstones with ballots up to `upto`.
-
-    `after` is the cursor returned with the previous page.
-    """
-
-    range_id: Id
-    config: Word
-    after: bytes
-    upto: Id
-
-
-class Tombstones(msgspec.Struct, array_like=True, frozen=True):
-    """A page of unordered names and ballots. `after` is empty on the last page."""
-
-    rows: list[tuple[bytes, bytes]]
-    after: bytes
-
-
-class RowsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Names of a range with their ballots, for HOLDS and RECLAIM.
-
-    HOLDS checks whether exactly these tombstones are stored, and RECLAIM removes them. A replica
-    removes a name only if it holds a tombstone at exactly that ballot, at or below the range's
-    floor. For RECLAIM, `floor` is a floor that every replica has reached.
-    """
-
-    range_id: Id
-    config: Word
-    rows: list[tuple[Name, Id]]
-    floor: bytes = b""
-
-
 class ListCall(msgspec.Struct, array_like=True, frozen=True):
     """Request to list the names of a range in byte order.
 
@@ -371,108 +322,6 @@ class ExpiredRow(msgspec.Struct, array_like=True, frozen=True):
     stage: int
 
 
-class RangesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for a page of a device's ranges, ordered by (partition, ID).
-
-    `partition` restricts the listing to one partition. `counted` means that the reply counts as a
-    replica's vote.
-    """
-
-    after: After
-    limit: Count
-    partition: Word | None = None
-    counted: bool = False
-
-
-class RangeRow(msgspec.Struct, array_like=True, frozen=True):
-    """A range with its stage and the digest of every stored (name, ballot) pair."""
-
-    range_id: bytes
-    digest: bytes
-    stage: int
-    floor: bytes = ZERO
-
-
-class BlobsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for a page of a device's blobs, ordered by (partition, ID, fragment).
-
-    `partition` and `policy` filter the listing. `bad` includes fragments that failed verification.
-    """
-
-    after: After
-    limit: Count
-    partition: Word | None = None
-    policy: Short | None = None
-    bad: bool = False
-
-
-class BlobRow(msgspec.Struct, array_like=True, frozen=True):
-    """A stored fragment.
-
-    `total` is the length of its stripe, and `size` is the length of the fragment.
-    """
-
-    blob: bytes
-    fragment: int
-    policy: int
-    total: int
-    size: int
-    stamp: int = 0
-
-
-class PartitionsCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for a page of per-partition tallies, in key order.
-
-    `after` is the key of the last row received, or empty to start.
-    """
-
-    after: Annotated[bytes, msgspec.Meta(max_length=7)]
-    limit: Count
-
-
-class PiecesRow(msgspec.Struct, array_like=True, frozen=True):
-    """Tally of a device's fragments for one partition and fragment number.
-
-    Replicas have fragment number 0. `digest` combines the blob IDs, so it is equal on all devices
-    that hold fragments of the same blobs.
-    """
-
-    policy: int
-    partition: int
-    fragment: int
-    pieces: int
-    size_bytes: int
-    digest: bytes
-
-    @property
-    def key(self) -> bytes:
-        """Cursor for the next page."""
-        return piece_partition(self.policy, self.partition, self.fragment)
-
-
-class RangesOfRow(msgspec.Struct, array_like=True, frozen=True):
-    """Tally of a device's index ranges in one partition.
-
-    `digest` combines their IDs, digests and stages.
-    """
-
-    partition: int
-    ranges: int
-    registers: int
-    digest: bytes
-
-    @property
-    def key(self) -> bytes:
-        """Cursor for the next page."""
-        return self.partition.to_bytes(4, "big")
-
-
-class HaveCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request to check which of these (blob, fragment) pairs the device holds."""
-
-    pieces: list[tuple[Id, Byte]]
-
-
 class PutBlob(msgspec.Struct, array_like=True, frozen=True):
     """Request to store a blob or one fragment of it.
 
@@ -564,118 +413,10 @@ class DropBlobs(msgspec.Struct, array_like=True, frozen=True):
     below: Word = 0
 
 
-class GenerationState(msgspec.Struct, array_like=True, frozen=True):
-    """A device's sweep generation and its start time (µs, by the device's clock).
-
-    `whole` is True if the device can still list its contents as of that time.
-    """
-
-    number: int
-    begun_us: int
-    whole: bool
-
-
-class SweepCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request to raise the sweep generation, or to end that generation's pass."""
-
-    number: Annotated[int, msgspec.Meta(ge=1, le=0xFFFFFFFF)]
-
-
-class NamingCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for the records that referenced blobs when the generation was raised.
-
-    With `replaced`, list the records that have been replaced since then. Number 0 lists the current
-    records, regardless of generation.
-    """
-
-    number: Word
-    replaced: bool
-    after: bytes
-
-
-class NamingRow(msgspec.Struct, array_like=True, frozen=True):
-    """A record that references blobs. The name is empty if the record was replaced."""
-
-    range_id: bytes
-    name: bytes
-    ballot: bytes
-    meta: bytes
-
-
-class Naming(msgspec.Struct, array_like=True, frozen=True):
-    """A page of rows in key order. `after` is empty on the last page."""
-
-    rows: list[NamingRow]
-    after: bytes
-
-
 class TouchCall(msgspec.Struct, array_like=True, frozen=True):
     """Request to stamp blobs with the current generation before referencing them."""
 
     blobs: list[Id]
-
-
-class DropPieces(msgspec.Struct, array_like=True, frozen=True):
-    """Request to delete these (blob, fragment) pairs."""
-
-    pieces: list[tuple[Id, Byte]]
-
-
-class DamagesCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request for a device's damaged items that have not been replaced yet."""
-
-    limit: Count
-
-
-class ScrubCall(msgspec.Struct, array_like=True, frozen=True):
-    """Request to start a scrub round now. A nonzero rate becomes the new rate."""
-
-    rate_bytes_s: Count = 0
-
-
-class LostPiece(msgspec.Struct, array_like=True, frozen=True):
-    """A damaged fragment. `total` is the length of its stripe."""
-
-    blob: bytes
-    fragment: int
-    policy: int
-    total: int
-
-
-class LostRegister(msgspec.Struct, array_like=True, frozen=True):
-    """A damaged register of which only the ballot remains."""
-
-    range_id: bytes
-    name: bytes
-
-
-class Damages(msgspec.Struct, array_like=True, frozen=True):
-    """A sample of damaged fragments and registers that varies between calls."""
-
-    pieces: list[LostPiece]
-    registers: list[LostRegister]
-
-
-class ForgetRanges(msgspec.Struct, array_like=True, frozen=True):
-    """Request to delete a partition's ranges from a device.
-
-    It applies only if the device is not a replica in ring `epoch` or later.
-    """
-
-    partition: Word
-    epoch: Word
-
-
-class Relearned(msgspec.Struct, array_like=True, frozen=True):
-    """Relearning result for a device in `doubt`.
-
-    With a range, no other replica holds these names and ballots, so the device removes them.
-    Without a range, relearning is complete and the device participates again.
-    """
-
-    doubt: Count
-    range_id: bytes = b""
-    names: list[tuple[bytes, bytes]] = []
 
 
 class RingCall(msgspec.Struct, array_like=True, frozen=True):
@@ -717,11 +458,6 @@ class DeviceStatus(msgspec.Struct, array_like=True, frozen=True):
     file_system: str = ""
 
 
-def piece_partition(policy: int, partition: int, fragment: int) -> bytes:
-    """Return the `PARTITIONS` sort key: policy (2 bytes), partition (4), fragment (1)."""
-    return policy.to_bytes(2, "big") + partition.to_bytes(4, "big") + bytes((fragment,))
-
-
 def digest_of(*parts: bytes | memoryview) -> bytes:
     """Return the 16-byte xxh3-128 digest of the parts in order."""
     if len(parts) == 1:
@@ -742,31 +478,13 @@ decode_accept_all = msgspec.msgpack.Decoder(AcceptAll).decode
 decode_refusal = msgspec.msgpack.Decoder(Rejection).decode
 decode_read = msgspec.msgpack.Decoder(Read).decode
 decode_fence = msgspec.msgpack.Decoder(Fence).decode
-decode_floor = msgspec.msgpack.Decoder(Floor).decode
-decode_tombstones_call = msgspec.msgpack.Decoder(TombstonesCall).decode
-decode_tombstones = msgspec.msgpack.Decoder(Tombstones).decode
-decode_rows = msgspec.msgpack.Decoder(RowsCall).decode
-decode_generation = msgspec.msgpack.Decoder(GenerationState).decode
-decode_sweep = msgspec.msgpack.Decoder(SweepCall).decode
-decode_naming_call = msgspec.msgpack.Decoder(NamingCall).decode
-decode_naming = msgspec.msgpack.Decoder(Naming).decode
 decode_touch = msgspec.msgpack.Decoder(TouchCall).decode
 decode_stamps = msgspec.msgpack.Decoder(list[int | None]).decode
-decode_count = msgspec.msgpack.Decoder(int).decode
 decode_list = msgspec.msgpack.Decoder(ListCall).decode
 decode_stats_call = msgspec.msgpack.Decoder(StatsCall).decode
 decode_stats = msgspec.msgpack.Decoder(list[RangeStats]).decode
 decode_expired_call = msgspec.msgpack.Decoder(ExpiredCall).decode
 decode_expired = msgspec.msgpack.Decoder(list[ExpiredRow]).decode
-decode_ranges_call = msgspec.msgpack.Decoder(RangesCall).decode
-decode_ranges = msgspec.msgpack.Decoder(list[RangeRow]).decode
-decode_blobs_call = msgspec.msgpack.Decoder(BlobsCall).decode
-decode_blobs = msgspec.msgpack.Decoder(list[BlobRow]).decode
-decode_partitions_call = msgspec.msgpack.Decoder(PartitionsCall).decode
-decode_pieces = msgspec.msgpack.Decoder(list[PiecesRow]).decode
-decode_ranges_of = msgspec.msgpack.Decoder(list[RangesOfRow]).decode
-decode_have_call = msgspec.msgpack.Decoder(HaveCall).decode
-decode_have = msgspec.msgpack.Decoder(list[bool]).decode
 decode_put_blob = msgspec.msgpack.Decoder(PutBlob).decode
 decode_place_blob = msgspec.msgpack.Decoder(LocateBlob).decode
 decode_blob_place = msgspec.msgpack.Decoder(BlobLocation).decode
@@ -775,12 +493,6 @@ decode_get_stretches = msgspec.msgpack.Decoder(GetStretches).decode
 decode_sums = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_blob_bytes = msgspec.msgpack.Decoder(BlobBytes).decode
 decode_drop = msgspec.msgpack.Decoder(DropBlobs).decode
-decode_drop_pieces = msgspec.msgpack.Decoder(DropPieces).decode
-decode_scrub_call = msgspec.msgpack.Decoder(ScrubCall).decode
-decode_damages_call = msgspec.msgpack.Decoder(DamagesCall).decode
-decode_damages = msgspec.msgpack.Decoder(Damages).decode
-decode_relearned = msgspec.msgpack.Decoder(Relearned).decode
-decode_forget_ranges = msgspec.msgpack.Decoder(ForgetRanges).decode
 decode_ring_call = msgspec.msgpack.Decoder(RingCall).decode
 decode_status = msgspec.msgpack.Decoder(list[DeviceStatus]).decode
 

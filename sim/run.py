@@ -25,7 +25,7 @@ from typing import NamedTuple
 import xxhash
 
 from core.errors import NotFound, RingstackError, Unavailable
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 from ring.draft import COPIES
@@ -286,7 +286,7 @@ async def _reclaim(cluster: SimCluster) -> None:
         device = node.device()
         for range_id in device.ranges():
             if device.reclaim.tombstones(
-                wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
+                maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
             ).rows:
                 raise Unavailable("Unreclaimed", f"{node.name} has tombstones")
     await _repair(cluster)

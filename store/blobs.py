@@ -19,7 +19,7 @@ from core import checksum
 from core.env import Buffer, Env
 from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.policy import Policy
 from store.batch_read import Copy, Stretch, read_stretches
 from store.cluster import Cluster, Target
@@ -453,7 +453,7 @@ class _WriteShell:
                 if frame is None:
                     frame = await bulk.ask(wire.PUT_BLOB, device, *self._pieces[send.piece])
             if frame.status == wire.OK and not self._future.done():
-                self._stamp = min(self._stamp, wire.decode_count(frame.head))
+                self._stamp = min(self._stamp, maintenance_wire.decode_count(frame.head))
             return frame.status
         except TimeoutError:
             return wire.FAILED

@@ -20,7 +20,7 @@ import msgspec
 from core import limits
 from core.ballot import ZERO, clock_of
 from core.errors import Full, Moved, Refused, Stale, Unavailable, UnknownOutcome
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store import envelope as envelopes
 from store import propose
 from store.cluster import Cluster, Replicas
@@ -466,7 +466,7 @@ class Registers:
             return False  # A joining replica has never had a floor.
         older, common_floor = propose.older_copies(replies)
         call = wire.encode(
-            wire.Floor(register.range_id, config, common_floor or ZERO, common_floor)
+            maintenance_wire.Floor(register.range_id, config, common_floor or ZERO, common_floor)
         )
         for position in older:
             targets[position].link.tell(wire.FLOOR, targets[position].device, call, b"")

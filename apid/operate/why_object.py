@@ -10,7 +10,7 @@ import asyncio
 from typing import Any, NamedTuple
 
 from core.errors import NotFound, RingstackError
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.device import Device
 from store import names
 from store.cluster import Cluster, Placement, Target
@@ -166,9 +166,9 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
 
 
 async def _piece(target: Target, blob: bytes, piece: int) -> str:
-    head = wire.encode(wire.HaveCall([(blob, piece)]))
+    head = wire.encode(maintenance_wire.HaveCall([(blob, piece)]))
     try:
-        (is_present,) = wire.decode_have(
+        (is_present,) = maintenance_wire.decode_have(
             await call_for_body(target.link, wire.HAVE, target.device, head)
         )
     except RingstackError:

@@ -17,7 +17,7 @@ from core.errors import Unavailable
 from core.installation import Installation
 from core.limits import MIB
 from core.real import RealEnv
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Target
 from store.connect import connect
 
@@ -75,7 +75,7 @@ async def _scrub(
         if not targets:
             raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
         before = {target.device: await _status(target) for target in targets}
-        head = wire.encode(wire.ScrubCall(rate_bytes_s))
+        head = wire.encode(maintenance_wire.ScrubCall(rate_bytes_s))
         for target in targets:
             await target.link.ask(wire.SCRUB, target.device, head)
         if wait:

@@ -22,7 +22,7 @@ from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.index import rows
 from store import names
 from store.cluster import Cluster, Target
@@ -64,8 +64,8 @@ class Checker:
         self._ranges: dict[bytes, set[int]] = defaultdict(set)
         self._speakers: dict[bytes, int] = {}
         self._pieces: dict[bytes, Pieces] = {}
-        self._uncertain: dict[tuple[bytes, bytes], wire.NamingRow] = {}
-        self._doubted: list[wire.NamingRow] = []
+        self._uncertain: dict[tuple[bytes, bytes], maintenance_wire.NamingRow] = {}
+        self._doubted: list[maintenance_wire.NamingRow] = []
         self._swept = 0  # The last completed sweep pass.
         self.report = Report()
 
@@ -105,7 +105,7 @@ class Checker:
                 self.report.find("away", f"{name} is unreachable")
                 continue
             self._targets[target.device] = target
-            state = wire.decode_generation(frame.head)
+            state = maintenance_wire.decode_generation(frame.head)
             # A running or postponed sweep pass has not dropped anything yet.
             swept = state.number - state.whole
             self._swept = max(self._swept, swept)
@@ -137,8 +137,8 @@ class Checker:
     async def _ranges_of(self, target: Target) -> None:
         after = b""
         while True:
-            head = wire.encode(wire.RangesCall(after, PAGE))
-            page = wire.decode_ranges(
+            head = wire.encode(maintenance_wire.RangesCall(after, PAGE))
+            page = maintenance_wire.decode_ranges(
                 await call_for_body(target.link, wire.RANGES, target.device, head)
             )
             for row in page:
@@ -314,9 +314,9 @@ class Checker:
         tallies: dict[bytes, tuple[int, int, bytes]] = {}
         after = b""
         while True:
-            head = wire.encode(wire.PartitionsCall(after, PAGE))
+            head = wire.encode(maintenance_wire.PartitionsCall(after, PAGE))
             body = await call_for_body(target.link, wire.PARTITIONS, target.device, head)
-            page = wire.decode_pieces(body)
+            page = maintenance_wire.decode_pieces(body)
             for row in page:
                 tallies[row.key] = (row.pieces, row.size_bytes, row.digest)
             if len(page) < PAGE:
@@ -330,13 +330,13 @@ class Checker:
         listed: list[tuple[bytes, int, int]] = []
         after = b""
         while True:
-            head = wire.encode(wire.BlobsCall(after, PAGE))
-            page = wire.decode_blobs(
+            head = wire.encode(maintenance_wire.BlobsCall(after, PAGE))
+            page = maintenance_wire.decode_blobs(
                 await call_for_body(target.link, wire.BLOBS, target.device, head)
             )
             for row in page:
                 partition = self._placement.epoch.partition(row.blob)
-                key = wire.piece_partition(row.policy, partition, row.fragment)
+                key = maintenance_wire.piece_partition(row.policy, partition, row.fragment)
                 count, size, digest = counted.get(key, (0, 0, bytes(16)))
                 digest = rows.fold(digest, rows.piece_digest(row.blob))
                 counted[key] = (count + 1, size + row.size, digest)
@@ -365,9 +365,9 @@ class Checker:
     async def _records_of(self, target: Target) -> None:
         after = b""
         while True:
-            head = wire.encode(wire.NamingCall(0, False, after))
+            head = wire.encode(maintenance_wire.NamingCall(0, False, after))
             body = await call_for_body(target.link, wire.NAMING, target.device, head)
-            page = wire.decode_naming(body)
+            page = maintenance_wire.decode_naming(body)
             for row in page.rows:
                 speaker = self._speakers.get(row.range_id, -1)
                 if speaker == target.device:
@@ -382,7 +382,7 @@ class Checker:
             if not after:
                 return
 
-    def _check_record(self, row: wire.NamingRow) -> None:
+    def _check_record(self, row: maintenance_wire.NamingRow) -> None:
         """Mark a record's blobs as referenced, and queue a recheck if pieces are missing."""
         self.report.looked["records"] += 1
         is_complete = True
@@ -394,7 +394,7 @@ class Checker:
         if not is_complete:
             self._doubted.append(row)
 
-    def _blobs(self, row: wire.NamingRow) -> Iterable[Extent]:
+    def _blobs(self, row: maintenance_wire.NamingRow) -> Iterable[Extent]:
         try:
             return names.blobs_of(row.meta)
         except Corrupt as error:
@@ -409,7 +409,7 @@ class Checker:
         }
         return lack_of(extent, pieces, policy, homes)
 
-    async def _recheck_record(self, row: wire.NamingRow, *, last: bool) -> None:
+    async def _recheck_record(self, row: maintenance_wire.NamingRow, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
         now = await self._newest(row)
         if now is None:
@@ -424,8 +424,8 @@ class Checker:
                 return
             self.report.find(*lack.finding(repr(row.name.decode()), extent.blob))
 
-    async def _newest(self, row: wire.NamingRow) -> wire.NamingRow | None:
-        best: wire.NamingRow | None = None
+    async def _newest(self, row: maintenance_wire.NamingRow) -> maintenance_wire.NamingRow | None:
+        best: maintenance_wire.NamingRow | None = None
         top = b""
         call = wire.Read(row.range_id, row.name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
         for target in self._placement.index_replicas(row.range_id).targets:
@@ -440,7 +440,9 @@ class Checker:
                 start = register.summary_bytes
                 meta = bytes(frame.body[start : start + register.meta_bytes])
                 live = register.flags & wire.NAMES
-                best = wire.NamingRow(row.range_id, row.name, top, meta) if live else None
+                best = (
+                    maintenance_wire.NamingRow(row.range_id, row.name, top, meta) if live else None
+                )
         return best
 
     async def _places(self, extent: Extent) -> Pieces:
@@ -448,10 +450,10 @@ class Checker:
         policy = self._placement.policies[extent.policy]
         numbers = sorted({*range(policy.width), 64})
         blob_pieces = Pieces([])
-        head = wire.encode(wire.HaveCall([(extent.blob, number) for number in numbers]))
+        head = wire.encode(maintenance_wire.HaveCall([(extent.blob, number) for number in numbers]))
         for target in self._targets.values():
             body = await call_for_body(target.link, wire.HAVE, target.device, head)
-            for number, is_present in zip(numbers, wire.decode_have(body), strict=True):
+            for number, is_present in zip(numbers, maintenance_wire.decode_have(body), strict=True):
                 if is_present:
                     blob_pieces.places.append((target.device, number))
         return blob_pieces

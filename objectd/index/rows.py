@@ -25,7 +25,7 @@ import xxhash
 
 from core.ballot import ZERO
 from core.errors import Corrupt
-from objectd import wire
+from objectd import maintenance_wire
 from objectd.index.interface import BAD_ROW
 from objectd.log.record import LogPosition
 
@@ -183,7 +183,7 @@ def segment_key(number: int) -> bytes:
 
 def piece_tally_key(policy: int, partition: int, fragment: int) -> bytes:
     """Return the key of a partition's tally for one fragment number (0 for replicas)."""
-    return PIECE_TALLY_TABLE + wire.piece_partition(policy, partition, fragment)
+    return PIECE_TALLY_TABLE + maintenance_wire.piece_partition(policy, partition, fragment)
 
 
 def range_tally_key(partition: int) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.limits import MIB
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.index.rows import RegisterRow
 
@@ -54,7 +54,7 @@ def _is_counted(call: Frame) -> bool:
     if call.operation == wire.LIST:
         return wire.decode_list(call.head).config != wire.ANY_CONFIG
     if call.operation == wire.RANGES:
-        return wire.decode_ranges_call(call.head).counted
+        return maintenance_wire.decode_ranges_call(call.head).counted
     if call.operation == wire.STATS:
         return any(
             config != wire.ANY_CONFIG for config in wire.decode_stats_call(call.head).configs

@@ -20,7 +20,7 @@ from core.errors import Corrupt
 from core.limits import FRAME_BYTES_MAX, SUM_BLOCK_BYTES
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index.interface import BAD_ROW
 from objectd.index.rows import BlobRow
@@ -262,7 +262,7 @@ class BlobCalls:
         The caller and the device must use the same ring epoch. Otherwise, two devices on different
         rings could each drop their copy in favour of the other's.
         """
-        message = wire.decode_drop_pieces(call.head)
+        message = maintenance_wire.decode_drop_pieces(call.head)
         if call.epoch != self._epoch():
             older = call.epoch < self._epoch()
             connection.reply(call, wire.OLD_RING if older else wire.NEW_RING)

@@ -9,7 +9,7 @@ import itertools
 
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 
@@ -18,24 +18,26 @@ _BEYOND_IDS = b"\xff" * (wire.BLOB_ID_BYTES + 2)
 
 def partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle PARTITIONS: list a tally per stored (policy, partition, fragment)."""
-    message = wire.decode_partitions_call(call.head)
+    message = maintenance_wire.decode_partitions_call(call.head)
     start = rows.PIECE_TALLY_TABLE + message.after + (b"\0" if message.after else b"")
     index_rows = device.index.scan(start, rows.after_table(rows.PIECE_TALLY_TABLE))
     tallies = []
     for key, value in itertools.islice(index_rows, message.limit):
         policy, partition = int.from_bytes(key[1:3], "big"), int.from_bytes(key[3:7], "big")
-        tallies.append(wire.PiecesRow(policy, partition, key[7], *rows.unpack_tally(value)))
+        tallies.append(
+            maintenance_wire.PiecesRow(policy, partition, key[7], *rows.unpack_tally(value))
+        )
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
 
 
 def range_partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle RANGE_PARTITIONS: list a tally per partition that has an index range."""
-    message = wire.decode_partitions_call(call.head)
+    message = maintenance_wire.decode_partitions_call(call.head)
     device.flush_stats()
     start = rows.RANGE_TALLY_TABLE + message.after + (b"\0" if message.after else b"")
     index_rows = device.index.scan(start, rows.after_table(rows.RANGE_TALLY_TABLE))
     tallies = [
-        wire.RangesOfRow(int.from_bytes(key[1:], "big"), *rows.unpack_tally(value))
+        maintenance_wire.RangesOfRow(int.from_bytes(key[1:], "big"), *rows.unpack_tally(value))
         for key, value in itertools.islice(index_rows, message.limit)
     ]
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
@@ -43,23 +45,25 @@ def range_partitions(device: Device, connection: ServerConnection, call: Frame) 
 
 def ranges(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle RANGES: list the IDs, digests and stages of index ranges."""
-    message = wire.decode_ranges_call(call.head)
+    message = maintenance_wire.decode_ranges_call(call.head)
     device.flush_stats()
     start, end = _bounds(device, rows.STATS_TABLE, message.after, message.partition)
     range_rows = []
     for key, value in itertools.islice(device.index.scan(start, end), message.limit):
         row = rows.unpack_stats(value)
         range_rows.append(
-            wire.RangeRow(key[rows.PARTITIONED_BYTES :], row.digest, row.stage, row.floor)
+            maintenance_wire.RangeRow(
+                key[rows.PARTITIONED_BYTES :], row.digest, row.stage, row.floor
+            )
         )
     connection.reply(call, wire.OK, b"", wire.encode(range_rows))
 
 
 def blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle BLOBS: list the stored fragments."""
-    message = wire.decode_blobs_call(call.head)
+    message = maintenance_wire.decode_blobs_call(call.head)
     start, end = _bounds(device, rows.BLOB_TABLE, message.after, message.partition)
-    blob_rows: list[wire.BlobRow] = []
+    blob_rows: list[maintenance_wire.BlobRow] = []
     for key, value in device.index.scan(start, end):
         if len(blob_rows) >= message.limit:
             break
@@ -67,27 +71,29 @@ def blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
         if message.policy in {None, row.policy} and (message.bad or not row.bad):
             blob = key[rows.PARTITIONED_BYTES : -1]
             blob_rows.append(
-                wire.BlobRow(blob, key[-1], row.policy, row.total, row.body_bytes, row.stamp)
+                maintenance_wire.BlobRow(
+                    blob, key[-1], row.policy, row.total, row.body_bytes, row.stamp
+                )
             )
     connection.reply(call, wire.OK, b"", wire.encode(blob_rows))
 
 
 def have(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle HAVE: report whether each listed fragment is stored and undamaged."""
-    message = wire.decode_have_call(call.head)
+    message = maintenance_wire.decode_have_call(call.head)
     present = [device.has_good(blob, fragment) for blob, fragment in message.pieces]
     connection.reply(call, wire.OK, b"", wire.encode(present))
 
 
 def damages(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle DAMAGES: list damaged items that have not been replaced."""
-    message = wire.decode_damages_call(call.head)
+    message = maintenance_wire.decode_damages_call(call.head)
     connection.reply(call, wire.OK, b"", wire.encode(device.damage.told(message.limit)))
 
 
 def scrub(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle SCRUB: start a scrub round now."""
-    message = wire.decode_scrub_call(call.head)
+    message = maintenance_wire.decode_scrub_call(call.head)
     if device.damage.begin_scrub is None:
         connection.reply(call, wire.FAILED)
         return

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from core.ballot import is_reached
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.rpc.blobs import status_of
 from objectd.rpc.ring import mark_failed
@@ -37,7 +37,7 @@ class ReclaimCalls:
         }
 
     def _floor(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_floor(call.head)
+        message = maintenance_wire.decode_floor(call.head)
         if self._misplaced(connection, call, message.range_id, message.config):
             return
         local_floor = device.stats(message.range_id).floor
@@ -63,19 +63,19 @@ class ReclaimCalls:
         )
 
     def _tombstones(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_tombstones_call(call.head)
+        message = maintenance_wire.decode_tombstones_call(call.head)
         if not self._misplaced(connection, call, message.range_id, message.config):
             page = device.reclaim.tombstones(message)
             connection.reply(call, wire.OK, b"", wire.encode(page))
 
     def _holds(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_rows(call.head)
+        message = maintenance_wire.decode_rows(call.head)
         if not self._misplaced(connection, call, message.range_id, message.config):
             tombstone_flags = device.reclaim.holds(message.range_id, message.rows)
             connection.reply(call, wire.OK, b"", wire.encode(tombstone_flags))
 
     def _reclaim(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_rows(call.head)
+        message = maintenance_wire.decode_rows(call.head)
         if self._misplaced(connection, call, message.range_id, message.config):
             return
         names = device.reclaim.reclaimable(message.range_id, message.rows)

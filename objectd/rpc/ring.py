@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from core.errors import Conflict, Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ReplySink, ServerConnection
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 from objectd.placement import Placement
@@ -231,7 +231,7 @@ class RingCalls:
 
     def _forget_ranges(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         """Handle FORGET_RANGES, after verifying that the device is not a replica."""
-        message = wire.decode_forget_ranges(call.head)
+        message = maintenance_wire.decode_forget_ranges(call.head)
         epoch = self.placement.epoch
         if not message.partition < epoch.part_count:
             connection.reply(call, wire.BAD)

@@ -19,7 +19,7 @@ from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.mtls import Trust
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index.interface import BAD_ROW
 from objectd.placement import Placement
@@ -128,7 +128,7 @@ class ObjectServer:
     # -- Resynchronisation ------------------------------------------------------------------------
 
     def _relearned(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_relearned(call.head)
+        message = maintenance_wire.decode_relearned(call.head)
         if not device.state.doubt or message.doubt != device.state.doubt:
             connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(ZERO)))
         elif message.range_id:

@@ -11,7 +11,7 @@ from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.generation import ReferenceRow
 from objectd.index import rows
@@ -42,12 +42,14 @@ class SweepCalls:
     @staticmethod
     def _generation(device: Device, connection: ServerConnection, call: Frame) -> None:
         generation = device.generation
-        state = wire.GenerationState(generation.number, generation.begun_us, generation.whole)
+        state = maintenance_wire.GenerationState(
+            generation.number, generation.begun_us, generation.whole
+        )
         connection.reply(call, wire.OK, wire.encode(state))
 
     def _begin(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         """Raise the sweep generation, unless the device has already reached it."""
-        message = wire.decode_sweep(call.head)
+        message = maintenance_wire.decode_sweep(call.head)
         if message.number <= device.generation.number:
             self._generation(device, connection, call)
             return
@@ -62,11 +64,11 @@ class SweepCalls:
 
     @staticmethod
     def _end(device: Device, connection: ServerConnection, call: Frame) -> None:
-        device.generation.end(wire.decode_sweep(call.head).number)
+        device.generation.end(maintenance_wire.decode_sweep(call.head).number)
         connection.reply(call, wire.OK)
 
     def _naming(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_naming_call(call.head)
+        message = maintenance_wire.decode_naming_call(call.head)
         generation = device.generation
         if not _can_serve(device, message):
             connection.reply(call, wire.ABSENT)
@@ -108,8 +110,8 @@ async def _send_references(
     Metadata that is not stored in the index is read from the log and verified.
     """
     await connection.writable()
-    message = wire.decode_naming_call(call.head)
-    naming_rows: list[wire.NamingRow] = []
+    message = maintenance_wire.decode_naming_call(call.head)
+    naming_rows: list[maintenance_wire.NamingRow] = []
     for reference in references:
         try:
             meta = await _meta_of(device, reference, replaced=message.replaced)
@@ -124,10 +126,10 @@ async def _send_references(
     if not _can_serve(device, message):
         connection.reply(call, wire.ABSENT)
         return
-    connection.reply(call, wire.OK, b"", wire.encode(wire.Naming(naming_rows, after)))
+    connection.reply(call, wire.OK, b"", wire.encode(maintenance_wire.Naming(naming_rows, after)))
 
 
-def _can_serve(device: Device, message: wire.NamingCall) -> bool:
+def _can_serve(device: Device, message: maintenance_wire.NamingCall) -> bool:
     """Return True if the device has complete data for the requested generation."""
     generation = device.generation
     if not message.number:
@@ -135,12 +137,14 @@ def _can_serve(device: Device, message: wire.NamingCall) -> bool:
     return generation.number == message.number and generation.whole
 
 
-def _row(reference: ReferenceRow, meta: bytes, *, replaced: bool) -> wire.NamingRow:
+def _row(reference: ReferenceRow, meta: bytes, *, replaced: bool) -> maintenance_wire.NamingRow:
     assert reference.row is not None
     if replaced:
-        return wire.NamingRow(b"", b"", reference.row.ballot, meta)
+        return maintenance_wire.NamingRow(b"", b"", reference.row.ballot, meta)
     range_id, key = reference.key[: wire.RANGE_BYTES], reference.key[wire.RANGE_BYTES :]
-    return wire.NamingRow(range_id, reference.row.name or key, reference.row.ballot, meta)
+    return maintenance_wire.NamingRow(
+        range_id, reference.row.name or key, reference.row.ballot, meta
+    )
 
 
 async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -> bytes:

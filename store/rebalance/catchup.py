@@ -21,7 +21,7 @@ from typing import NamedTuple
 from core.ballot import ZERO
 from core.errors import Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.register_types import Register
@@ -142,8 +142,8 @@ class CatchUp:
         partition: Member,
         fenced: tuple[Target, ...],
         range_id: bytes,
-        old_ranges: Mapping[int, Mapping[bytes, wire.RangeRow]],
-        joiner_ranges: Mapping[bytes, wire.RangeRow],
+        old_ranges: Mapping[int, Mapping[bytes, maintenance_wire.RangeRow]],
+        joiner_ranges: Mapping[bytes, maintenance_wire.RangeRow],
     ) -> None:
         """Copy one range to the joiner: its fence, then every name on which it lags."""
         rows = [old_ranges[replica.device].get(range_id) for replica in fenced]
@@ -160,7 +160,7 @@ class CatchUp:
         for target, row in zip((*fenced, partition.joiner), (*rows, joiner_row), strict=True):
             if floor > (ZERO if row is None else row.floor):
                 had = b"" if target is partition.joiner else common_floor
-                call = wire.Floor(range_id, wire.ANY_CONFIG, floor, had)
+                call = maintenance_wire.Floor(range_id, wire.ANY_CONFIG, floor, had)
                 await self._call(target, wire.FLOOR, wire.encode(call))
         alike = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
         if partition.majority(len(alike)):
@@ -285,20 +285,20 @@ class CatchUp:
 
     async def _ranges(
         self, target: Target, partition: int, *, counted: bool = False
-    ) -> dict[bytes, wire.RangeRow] | None:
+    ) -> dict[bytes, maintenance_wire.RangeRow] | None:
         """Return the ranges of a partition that a device holds.
 
         Return None if the device does not obey the joint epoch or, with `counted`, is in doubt.
         """
-        rows_by_range: dict[bytes, wire.RangeRow] = {}
+        rows_by_range: dict[bytes, maintenance_wire.RangeRow] = {}
         after = b""
         while True:
-            head = wire.encode(wire.RangesCall(after, RANGES_PAGE, partition, counted))
+            head = wire.encode(maintenance_wire.RangesCall(after, RANGES_PAGE, partition, counted))
             try:
                 frame = await self._call(target, wire.RANGES, head)
             except Unavailable:
                 return None
-            page = wire.decode_ranges(frame.body)
+            page = maintenance_wire.decode_ranges(frame.body)
             rows_by_range.update((row.range_id, row) for row in page)
             if len(page) < RANGES_PAGE:
                 return rows_by_range

@@ -14,7 +14,7 @@ from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from core.errors import RingstackError
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
@@ -115,7 +115,7 @@ async def _drop_stray_ranges(
             members = {member.id for members in epoch.index_sets(partition) for member in members}
             if not row.registers or device.device in members:
                 continue
-            head = wire.encode(wire.ForgetRanges(partition, epoch.number))
+            head = wire.encode(maintenance_wire.ForgetRanges(partition, epoch.number))
             try:
                 await call_for_body(device.link, wire.FORGET_RANGES, device.device, head)
             except RingstackError as error:
@@ -145,13 +145,13 @@ async def heal(
     """Replace the pieces and registers that local devices have reported as damaged."""
     registers = RegisterRepair(cluster, store.registers, pace)
     pieces = BlobRepair(cluster, store.blobs, pace)
-    head = wire.encode(wire.DamagesCall(HEAL_MAX))
+    head = wire.encode(maintenance_wire.DamagesCall(HEAL_MAX))
     for device in cluster.targets:
         if local is not None and device.device not in local:
             continue
         try:
             body = await call_for_body(device.link, wire.DAMAGES, device.device, head)
-            damages = wire.decode_damages(body)
+            damages = maintenance_wire.decode_damages(body)
             await pieces.heal(device, damages.pieces)
             for lost in damages.registers:
                 await registers.relearn(device, lost)

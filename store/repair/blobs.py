@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from core.errors import Corrupt, Full, Unavailable
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.policy import Policy
 from store.blobs import Blobs
 from store.cluster import Cluster, Target
@@ -136,13 +136,15 @@ class BlobRepair:
             missing_by_blob.values(), key=lambda entry: sum(map(len, entry.holders.values()))
         )
 
-    async def _walk(self, target: Target, where: Fill | Release) -> AsyncIterator[wire.BlobRow]:
+    async def _walk(
+        self, target: Target, where: Fill | Release
+    ) -> AsyncIterator[maintenance_wire.BlobRow]:
         """Yield the pieces that a device holds for one policy and partition."""
         after = b""
         while True:
-            call = wire.BlobsCall(after, BLOBS_PAGE, where.partition, where.policy)
+            call = maintenance_wire.BlobsCall(after, BLOBS_PAGE, where.partition, where.policy)
             body = await call_for_body(target.link, wire.BLOBS, target.device, wire.encode(call))
-            page = wire.decode_blobs(body)
+            page = maintenance_wire.decode_blobs(body)
             for row in page:
                 if (row.fragment == WHOLE) == (where.piece == WHOLE):
                     yield row
@@ -190,7 +192,7 @@ class BlobRepair:
 
     # -- Damage -----------------------------------------------------------------------------------
 
-    async def heal(self, target: Target, lost: Sequence[wire.LostPiece]) -> None:
+    async def heal(self, target: Target, lost: Sequence[maintenance_wire.LostPiece]) -> None:
         """Replace a device's damaged pieces from any device that can supply them."""
         for piece in lost:
             policy = self._placement.policies.get(piece.policy)
@@ -259,7 +261,7 @@ class BlobRepair:
                 blob for blob, is_present in zip(blobs, presence, strict=True) if not is_present
             }
         if safe and self._cluster.placement is self._placement:
-            call = wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
+            call = maintenance_wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
             await call_for_body(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
             self.taken_home += len(safe)
 
@@ -272,11 +274,11 @@ class BlobRepair:
         Raises:
             Unavailable: The device does not respond or is not at `epoch`.
         """
-        call = wire.encode(wire.HaveCall(list(pieces)))
+        call = wire.encode(maintenance_wire.HaveCall(list(pieces)))
         frame = await answer(target.link, wire.HAVE, target.device, call)
         if epoch not in {None, frame.epoch}:
             raise Unavailable("OtherRing", f"device {target.device} is at a different ring epoch")
-        return wire.decode_have(frame.body)
+        return maintenance_wire.decode_have(frame.body)
 
 
 async def _some_ended(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:

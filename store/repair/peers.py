@@ -15,7 +15,7 @@ from core.env import Buffer
 from core.errors import Unavailable
 from core.rpc.frame import Frame
 from core.rpc.link import Link
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Target
 
 TIMEOUT_S = 10.0
@@ -66,9 +66,9 @@ async def share_generation(device: Target, source: Target) -> None:
     Raises:
         Unavailable: One of the devices does not respond.
     """
-    state = wire.decode_generation(await _head(device, wire.GENERATION, b""))
+    state = maintenance_wire.decode_generation(await _head(device, wire.GENERATION, b""))
     if state.number:
-        await _head(source, wire.BEGIN_SWEEP, wire.encode(wire.SweepCall(state.number)))
+        await _head(source, wire.BEGIN_SWEEP, wire.encode(maintenance_wire.SweepCall(state.number)))
 
 
 async def _head(target: Target, operation: int, head: bytes) -> bytes | memoryview:

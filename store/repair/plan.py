@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from objectd import wire
+from objectd import maintenance_wire
 from ring.epoch import Epoch
 from ring.policy import Policy
 from store.layout import WHOLE, layout_for
@@ -26,8 +26,8 @@ FULL_SHARE = 0.99
 class Table(NamedTuple):
     """One device's summary of its pieces and of its index ranges by partition."""
 
-    pieces: dict[tuple[int, int, int], wire.PiecesRow]
-    ranges: dict[int, wire.RangesOfRow]
+    pieces: dict[tuple[int, int, int], maintenance_wire.PiecesRow]
+    ranges: dict[int, maintenance_wire.RangesOfRow]
 
 
 class Fill(NamedTuple):
@@ -71,7 +71,9 @@ def piece_work(
     """Return the fill and removal tasks for `local_devices`, most urgent first."""
     policies = {policy.id: policy for policy in epoch.policies}
     local = set(local_devices)
-    rows_by_partition: dict[tuple[int, int, bool], dict[Place, wire.PiecesRow]] = defaultdict(dict)
+    rows_by_partition: dict[tuple[int, int, bool], dict[Place, maintenance_wire.PiecesRow]] = (
+        defaultdict(dict)
+    )
     for device, table in tables.items():
         for (policy_id, partition, piece), row in table.pieces.items():
             rows_by_partition[policy_id, partition, piece == WHOLE][device, piece] = row
@@ -102,7 +104,7 @@ class _Partition:
         partition: int,
         *,
         whole: bool,
-        rows: Mapping[Place, wire.PiecesRow],
+        rows: Mapping[Place, maintenance_wire.PiecesRow],
         tables: Mapping[int, Table],
     ) -> None:
         self._policy = policy
@@ -160,7 +162,7 @@ class _Partition:
 
 def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[int, list[int]]:
     """Return the peers that differ from `device`, keyed by index partition."""
-    nothing = wire.RangesOfRow(0, 0, 0, bytes(16))
+    nothing = maintenance_wire.RangesOfRow(0, 0, 0, bytes(16))
     local_rows = tables[device].ranges
     peers_by_partition: dict[int, list[int]] = {}
     partitions = {partition for table in tables.values() for partition in table.ranges}

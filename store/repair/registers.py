@@ -18,7 +18,7 @@ import asyncio
 from core.ballot import ZERO
 from core.errors import Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
 from store.register_types import Register
 from store.registers import Registers
@@ -71,8 +71,8 @@ class RegisterRepair:
         """
         after = b""
         while True:
-            head = wire.encode(wire.RangesCall(after, RANGES_PAGE, partition))
-            page = wire.decode_ranges(
+            head = wire.encode(maintenance_wire.RangesCall(after, RANGES_PAGE, partition))
+            page = maintenance_wire.decode_ranges(
                 await call_for_body(peer.link, wire.RANGES, peer.device, head)
             )
             await self._compare(device, peer, page)
@@ -80,7 +80,7 @@ class RegisterRepair:
                 return
             after = page[-1].range_id
 
-    async def relearn(self, device: Target, lost: wire.LostRegister) -> None:
+    async def relearn(self, device: Target, lost: maintenance_wire.LostRegister) -> None:
         """Replace a register that is damaged on `device`. May raise Unavailable."""
         best: tuple[bytes, Target] | None = None
         register = Register(lost.range_id, lost.name, wire.ANY_STAGE)
@@ -105,7 +105,9 @@ class RegisterRepair:
                 return
             await self._copy(device, best[1], register, damaged=True)
 
-    async def _compare(self, device: Target, peer: Target, peer_rows: list[wire.RangeRow]) -> None:
+    async def _compare(
+        self, device: Target, peer: Target, peer_rows: list[maintenance_wire.RangeRow]
+    ) -> None:
         if not peer_rows:
             return
         head = wire.encode(
@@ -123,7 +125,7 @@ class RegisterRepair:
                 moves = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
                 common_floor = b"" if moves else newest_common_floor([row.floor])
                 floor = wire.encode(
-                    wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
+                    maintenance_wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
                 )
                 await call_for_body(device.link, wire.FLOOR, device.device, floor)
             if row.digest != local_row.digest:
@@ -134,8 +136,8 @@ class RegisterRepair:
             await asyncio.gather(*(self._pull_range(device, peer, row) for row in batch))
 
     async def _due(
-        self, device: Target, peer: Target, differing: list[wire.RangeRow]
-    ) -> list[wire.RangeRow]:
+        self, device: Target, peer: Target, differing: list[maintenance_wire.RangeRow]
+    ) -> list[maintenance_wire.RangeRow]:
         """Filter out ranges that were compared recently and are still being written."""
         recent = [
             row for row in differing if (device.device, peer.device, row.range_id) in self._compared
@@ -152,7 +154,9 @@ class RegisterRepair:
         }
         return [row for row in differing if row.range_id not in written]
 
-    async def _pull_range(self, device: Target, peer: Target, their: wire.RangeRow) -> None:
+    async def _pull_range(
+        self, device: Target, peer: Target, their: maintenance_wire.RangeRow
+    ) -> None:
         range_id = their.range_id
         marker = b""
         loop = asyncio.get_running_loop()

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from core.ballot import clock_of
 from core.errors import RingstackError
 from core.limits import MUTATION_DEADLINE_S
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
 from store.rebalance.catchup import CatchUp, Member, NotYet, Rows
 from store.register_types import Register
@@ -48,7 +48,7 @@ async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device
             return False
         if cluster.epoch is not epoch:
             return False
-        head = wire.encode(wire.Relearned(doubt))
+        head = wire.encode(maintenance_wire.Relearned(doubt))
         await call_for_body(device.link, wire.RELEARNED, device.device, head)
     except RingstackError as error:
         log.info("device %d is still in doubt: %s", device.device, error.message)
@@ -182,7 +182,7 @@ class Relearning(CatchUp):
             (row.name.encode(), row.ballot) for row in rows if clock_of(row.ballot) <= self._doubt
         ]
         if strays and await self._has_intact_majority(partition, responders):
-            head = wire.encode(wire.Relearned(self._doubt, range_id, strays))
+            head = wire.encode(maintenance_wire.Relearned(self._doubt, range_id, strays))
             await self._call(self._device, wire.RELEARNED, head)
 
     async def _has_intact_majority(self, partition: Member, responders: Sequence[Target]) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol, TypeVar
 
 from core.errors import Unavailable
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Target
 from store.repair.peers import call_for_body
 from store.repair.plan import Table
@@ -25,8 +25,8 @@ R = TypeVar("R", bound=_Keyed)
 
 async def fetch(target: Target) -> Table:
     """Fetch one device's table, or raise Unavailable if it does not respond."""
-    pieces = await _rows(target, wire.PARTITIONS, wire.decode_pieces)
-    ranges = await _rows(target, wire.RANGE_PARTITIONS, wire.decode_ranges_of)
+    pieces = await _rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
+    ranges = await _rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_ranges_of)
     return Table(
         {(row.policy, row.partition, row.fragment): row for row in pieces},
         {row.partition: row for row in ranges},
@@ -52,7 +52,9 @@ async def _rows(
 ) -> list[R]:
     rows: list[R] = []
     while True:
-        head = wire.encode(wire.PartitionsCall(rows[-1].key if rows else b"", PAGE_ROWS))
+        head = wire.encode(
+            maintenance_wire.PartitionsCall(rows[-1].key if rows else b"", PAGE_ROWS)
+        )
         page = decode(await call_for_body(target.link, operation, target.device, head))
         rows += page
         if len(page) < PAGE_ROWS:

@@ -29,7 +29,7 @@ import msgspec
 
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store import names
 from store.cluster import Cluster, Target
 from store.repair import peers
@@ -130,13 +130,13 @@ class Orphans:
 
     # -- Beginning and ending a pass --------------------------------------------------------------
 
-    async def _states(self) -> dict[int, wire.GenerationState]:
+    async def _states(self) -> dict[int, maintenance_wire.GenerationState]:
         self._epoch = self._cluster.epoch.number
         self._targets = {target.device: target for target in self._cluster.targets}
         states = {}
         for target in self._targets.values():
             frame = await self._call(target, wire.GENERATION)
-            states[target.device] = wire.decode_generation(frame.head)
+            states[target.device] = maintenance_wire.decode_generation(frame.head)
             self._cluster.observe_generation(states[target.device].number)
         return states
 
@@ -144,8 +144,8 @@ class Orphans:
         states = (await self._states()).values()
         number = _unfinished(states) or max(state.number for state in states) + 1
         for target in self._targets.values():
-            frame = await self._call(target, wire.BEGIN_SWEEP, wire.SweepCall(number))
-            state = wire.decode_generation(frame.head)
+            frame = await self._call(target, wire.BEGIN_SWEEP, maintenance_wire.SweepCall(number))
+            state = maintenance_wire.decode_generation(frame.head)
             if state.number != number or not state.whole:
                 self._generation = number
                 await self._end()
@@ -158,7 +158,7 @@ class Orphans:
 
     async def _end(self) -> None:
         for target in self._targets.values():
-            await self._call(target, wire.END_SWEEP, wire.SweepCall(self._generation))
+            await self._call(target, wire.END_SWEEP, maintenance_wire.SweepCall(self._generation))
 
     async def _call(
         self, target: Target, operation: int, call: msgspec.Struct | None = None
@@ -166,7 +166,11 @@ class Orphans:
         """Call a device, raising Unavailable unless it replies OK from the same ring."""
         head = b"" if call is None else wire.encode(call)
         frame = await peers.reach(target.link, operation, target.device, head)
-        if frame.status == wire.CORRUPT and isinstance(call, wire.NamingCall) and call.replaced:
+        if (
+            frame.status == wire.CORRUPT
+            and isinstance(call, maintenance_wire.NamingCall)
+            and call.replaced
+        ):
             raise Corrupt("Spoiled", f"device {target.device} has lost a record that was replaced")
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
@@ -219,9 +223,9 @@ class Orphans:
         count = 0
         while True:
             frame = await self._call(
-                target, wire.BLOBS, wire.BlobsCall(after, BLOBS_PAGE, bad=True)
+                target, wire.BLOBS, maintenance_wire.BlobsCall(after, BLOBS_PAGE, bad=True)
             )
-            page = wire.decode_blobs(frame.body)
+            page = maintenance_wire.decode_blobs(frame.body)
             for row in page:
                 if row.stamp >= self._generation - 1 and not self._careless:
                     young.add(row.blob)
@@ -256,12 +260,12 @@ class Orphans:
 
     async def _naming(
         self, target: Target, *, replaced: bool
-    ) -> AsyncIterator[list[wire.NamingRow]]:
+    ) -> AsyncIterator[list[maintenance_wire.NamingRow]]:
         after = b""
         while True:
-            call = wire.NamingCall(self._generation, replaced, after)
+            call = maintenance_wire.NamingCall(self._generation, replaced, after)
             frame = await self._call(target, wire.NAMING, call)
-            page = wire.decode_naming(frame.body)
+            page = maintenance_wire.decode_naming(frame.body)
             yield page.rows
             await self._pace.spend(sum(len(row.meta) for row in page.rows) + META_BYTES)
             after = page.after
@@ -292,7 +296,7 @@ class Orphans:
             await self._call(target, wire.GENERATION)
 
 
-def _unfinished(states: Collection[wire.GenerationState]) -> int | None:
+def _unfinished(states: Collection[maintenance_wire.GenerationState]) -> int | None:
     """Return the generation of a pass that can be resumed, or None.
 
     Every device in that generation must still know which records it held.

@@ -25,7 +25,7 @@ import msgspec
 from core.ballot import clock_of, had_by_all
 from core.errors import RingstackError, Unavailable
 from core.limits import LINEAGE_WINDOW_US
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
 from store.repair.peers import call_for_body, newest_common_floor, reach
 from store.repair.throttle import Throttle
@@ -86,8 +86,8 @@ class Tombstones:
     async def _ranges_of(self, device: Target) -> bool:
         after, complete = b"", True
         while True:
-            head = wire.encode(wire.RangesCall(after, RANGES_PAGE))
-            page = wire.decode_ranges(
+            head = wire.encode(maintenance_wire.RangesCall(after, RANGES_PAGE))
+            page = maintenance_wire.decode_ranges(
                 await call_for_body(device.link, wire.RANGES, device.device, head)
             )
             range_ids = [row.range_id for row in page if self._first(row.range_id) == device.device]
@@ -132,18 +132,20 @@ class Tombstones:
         floor, common_floor = min(floors), newest_common_floor(floors)
         after = b""
         while True:
-            head = wire.encode(wire.TombstonesCall(range_id, config, after, EVERYTHING))
-            page = wire.decode_tombstones(await call_replica(targets[0], wire.TOMBSTONES, head))
+            head = wire.encode(maintenance_wire.TombstonesCall(range_id, config, after, EVERYTHING))
+            page = maintenance_wire.decode_tombstones(
+                await call_replica(targets[0], wire.TOMBSTONES, head)
+            )
             names = self._worth_it(page.rows)
             if names:
                 highest = max(ballot for _, ballot in names)
                 if highest > floor:
                     await self._raise_floor(
-                        targets, wire.Floor(range_id, config, highest, common_floor)
+                        targets, maintenance_wire.Floor(range_id, config, highest, common_floor)
                     )
                     floor = highest
                 had = b"" if "tombstone-early" in self._broken else had_by_all(highest)
-                await self._forget(targets, wire.RowsCall(range_id, config, names, had))
+                await self._forget(targets, maintenance_wire.RowsCall(range_id, config, names, had))
             if not page.after:
                 return
             after = page.after
@@ -163,14 +165,16 @@ class Tombstones:
 
         return [(name, ballot) for name, ballot in names if old(clock_of(ballot))]
 
-    async def _raise_floor(self, targets: Sequence[Target], call: wire.Floor) -> None:
+    async def _raise_floor(self, targets: Sequence[Target], call: maintenance_wire.Floor) -> None:
         await self._call_all(targets, wire.FLOOR, call, bytes)
 
-    async def _forget(self, targets: Sequence[Target], call: wire.RowsCall) -> None:
+    async def _forget(self, targets: Sequence[Target], call: maintenance_wire.RowsCall) -> None:
         for start in range(0, len(call.rows), NAMES_AT_ONCE):
             names = call.rows[start : start + NAMES_AT_ONCE]
             part = msgspec.structs.replace(call, rows=names)
-            presence_by_device = await self._call_all(targets, wire.HOLDS, part, wire.decode_have)
+            presence_by_device = await self._call_all(
+                targets, wire.HOLDS, part, maintenance_wire.decode_have
+            )
             everywhere = [
                 name
                 for position, name in enumerate(names)
@@ -179,7 +183,9 @@ class Tombstones:
             await self._pace.spend(NAME_BYTES * len(names))
             if everywhere:
                 part = msgspec.structs.replace(call, rows=everywhere)
-                done = await self._call_all(targets, wire.RECLAIM, part, wire.decode_count)
+                done = await self._call_all(
+                    targets, wire.RECLAIM, part, maintenance_wire.decode_count
+                )
                 self._names += max(done.values())
 
     def _all(self, answers: Iterable[bool]) -> bool:

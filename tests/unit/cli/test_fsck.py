@@ -18,7 +18,7 @@ from cli.fsck.command import fsck
 from cli.fsck.findings import KINDS, Report
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.identity import read_identity
 from objectd.index import rows
@@ -190,11 +190,11 @@ def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
         assert (await check(cluster)).clean
         for generation in (1, 2):
             for target in cluster.cluster.targets:
-                head = wire.encode(wire.SweepCall(generation))
+                head = wire.encode(maintenance_wire.SweepCall(generation))
                 await target.link.ask(wire.BEGIN_SWEEP, target.device, head)
         assert (await check(cluster)).clean  # The second sweep has not ended yet.
         for target in cluster.cluster.targets:
-            head = wire.encode(wire.SweepCall(2))
+            head = wire.encode(maintenance_wire.SweepCall(2))
             await target.link.ask(wire.END_SWEEP, target.device, head)
         assert (await check(cluster)).counts == {"orphan": 3}
 

@@ -6,7 +6,7 @@ import dataclasses
 
 from apid.operate.cluster_state import ClusterState, bytes_of_moves, health
 from cli.cluster.rebalance import show_health
-from objectd.wire import PiecesRow
+from objectd.maintenance_wire import PiecesRow
 from ring.build import build, build_all
 from store.rebalance.measure import measure
 from store.repair.plan import Table

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import seal
@@ -19,10 +19,10 @@ BLOB, OTHER = b"b" * 16, b"c" * 16
 NAMES = wire.LIVE | wire.NAMES
 
 
-async def begin(node: Node, number: int) -> wire.GenerationState:
-    frame = await node.call(wire.BEGIN_SWEEP, wire.SweepCall(number))
+async def begin(node: Node, number: int) -> maintenance_wire.GenerationState:
+    frame = await node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(number))
     assert frame.status == wire.OK
-    return wire.decode_generation(frame.head)
+    return maintenance_wire.decode_generation(frame.head)
 
 
 async def name(
@@ -40,10 +40,12 @@ async def naming(node: Node, number: int) -> list[bytes] | int:
     for replaced in (False, True):
         after = b""
         while True:
-            frame = await node.call(wire.NAMING, wire.NamingCall(number, replaced, after))
+            frame = await node.call(
+                wire.NAMING, maintenance_wire.NamingCall(number, replaced, after)
+            )
             if frame.status != wire.OK:
                 return frame.status
-            page = wire.decode_naming(frame.body)
+            page = maintenance_wire.decode_naming(frame.body)
             metas += [row.meta for row in page.rows]
             after = page.after
             if not after:
@@ -56,8 +58,8 @@ def meta_of(clock: int, meta: int = 20) -> bytes:
 
 
 async def stamps(node: Node) -> dict[bytes, int]:
-    frame = await node.call(wire.BLOBS, wire.BlobsCall(b"", 100))
-    return {row.blob: row.stamp for row in wire.decode_blobs(frame.body)}
+    frame = await node.call(wire.BLOBS, maintenance_wire.BlobsCall(b"", 100))
+    return {row.blob: row.stamp for row in maintenance_wire.decode_blobs(frame.body)}
 
 
 async def touch(node: Node, *blobs: bytes) -> list[int | None]:
@@ -76,7 +78,7 @@ def test_generation_is_not_raised_on_a_full_disk() -> None:
     async def work(node: Node) -> None:
         assert (await begin(node, 1)).whole
         node.platter.write_errno = errno.ENOSPC
-        calls = [node.call(wire.BEGIN_SWEEP, wire.SweepCall(2)) for _ in range(2)]
+        calls = [node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(2)) for _ in range(2)]
         assert [frame.status for frame in await asyncio.gather(*calls)] == [wire.FULL] * 2
         node.platter.write_errno = 0
         assert await name(node, b"a", 5, basis=1, stamp=1) == wire.OK
@@ -106,7 +108,7 @@ def test_records_replaced_during_a_pass_are_still_listed() -> None:
         node.device.commit_index()
         await node.restart()
         assert await naming(node, 1) == everything
-        await node.call(wire.END_SWEEP, wire.SweepCall(1))
+        await node.call(wire.END_SWEEP, maintenance_wire.SweepCall(1))
         assert await naming(node, 1) == wire.ABSENT
         node.device.commit_index()
         assert not list(node.device.index.scan(b"W", b"X"))
@@ -162,7 +164,7 @@ def test_segment_with_replaced_records_is_kept_until_the_pass_ends() -> None:
         await node.restart()
         assert await compact.compact_once(node.device) is None
         assert await naming(node, 1) == sorted([meta_of(5, 5000), meta_of(6)])
-        await node.call(wire.END_SWEEP, wire.SweepCall(1))
+        await node.call(wire.END_SWEEP, maintenance_wire.SweepCall(1))
         assert await compact.compact_once(node.device) == 1
 
     on_node(work)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.log import hints
 from objectd.maintenance import compact, hint_files
 from objectd.maintenance.verify import verify_device
@@ -27,7 +27,7 @@ async def fill(node: Node) -> None:
     await raise_floor(node, ballot(6))
     assert await reclaim(node, (b"dead", ballot(5))) == 1
     await node.call(wire.FENCE, wire.Fence(RANGE, 2, wire.ANY_CONFIG))
-    await node.call(wire.BEGIN_SWEEP, wire.SweepCall(1))
+    await node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(1))
     await node.call(wire.TOUCH, wire.TouchCall([b"a" * 16]))
     await node.call(wire.DROP_BLOBS, wire.DropBlobs([b"b" * 16]))
     await seal(node)

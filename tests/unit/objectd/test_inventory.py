@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from core.checksum import block_sums
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 from tests.model.device_state import check_tallies
@@ -32,22 +32,24 @@ async def put(node: Node, blob: bytes, *, fragment: int = 0, policy: int = 0) ->
     assert (await node.call(wire.PUT_BLOB, head, data)).status == wire.OK
 
 
-async def tallies(node: Node, limit: int = 3) -> list[wire.PiecesRow]:
+async def tallies(node: Node, limit: int = 3) -> list[maintenance_wire.PiecesRow]:
     """Return all fragment tallies, fetched in pages of `limit` rows."""
-    all_rows: list[wire.PiecesRow] = []
+    all_rows: list[maintenance_wire.PiecesRow] = []
     while True:
-        call = wire.PartitionsCall(all_rows[-1].key if all_rows else b"", limit)
-        page = wire.decode_pieces((await node.call(wire.PARTITIONS, call)).body)
+        call = maintenance_wire.PartitionsCall(all_rows[-1].key if all_rows else b"", limit)
+        page = maintenance_wire.decode_pieces((await node.call(wire.PARTITIONS, call)).body)
         all_rows += page
         if len(page) < limit:
             return all_rows
 
 
-async def range_tallies(node: Node) -> list[wire.RangesOfRow]:
-    all_rows: list[wire.RangesOfRow] = []
+async def range_tallies(node: Node) -> list[maintenance_wire.RangesOfRow]:
+    all_rows: list[maintenance_wire.RangesOfRow] = []
     while True:
-        call = wire.PartitionsCall(all_rows[-1].key if all_rows else b"", 2)
-        page = wire.decode_ranges_of((await node.call(wire.RANGE_PARTITIONS, call)).body)
+        call = maintenance_wire.PartitionsCall(all_rows[-1].key if all_rows else b"", 2)
+        page = maintenance_wire.decode_ranges_of(
+            (await node.call(wire.RANGE_PARTITIONS, call)).body
+        )
         all_rows += page
         if len(page) < 2:
             return all_rows
@@ -177,8 +179,8 @@ def test_blobs_and_ranges_are_paged_by_partition() -> None:
 async def walk(node: Node, partition: int | None, policy: int | None) -> list[bytes]:
     after, blob_ids = b"", []
     while True:
-        call = wire.BlobsCall(after, 3, partition, policy)
-        page = wire.decode_blobs((await node.call(wire.BLOBS, call)).body)
+        call = maintenance_wire.BlobsCall(after, 3, partition, policy)
+        page = maintenance_wire.decode_blobs((await node.call(wire.BLOBS, call)).body)
         assert all(row.size == 160 for row in page)
         blob_ids += [row.blob for row in page]
         if len(page) < 3:
@@ -189,8 +191,8 @@ async def walk(node: Node, partition: int | None, policy: int | None) -> list[by
 async def walk_ranges(node: Node, partition: int | None) -> list[bytes]:
     after, range_ids = b"", []
     while True:
-        call = wire.RangesCall(after, 3, partition)
-        page = wire.decode_ranges((await node.call(wire.RANGES, call)).body)
+        call = maintenance_wire.RangesCall(after, 3, partition)
+        page = maintenance_wire.decode_ranges((await node.call(wire.RANGES, call)).body)
         range_ids += [row.range_id for row in page]
         if len(page) < 3:
             return range_ids

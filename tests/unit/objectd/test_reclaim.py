@@ -6,7 +6,7 @@ import msgspec
 
 from core.ballot import had_by_all
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
@@ -28,18 +28,24 @@ async def bury(node: Node, name: bytes, clock: int) -> None:
 
 
 async def raise_floor(node: Node, floor: bytes) -> int:
-    return (await node.call(wire.FLOOR, wire.Floor(RANGE, wire.ANY_CONFIG, floor))).status
+    return (
+        await node.call(wire.FLOOR, maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor))
+    ).status
 
 
 async def reclaim(node: Node, *names: tuple[bytes, bytes]) -> int:
-    frame = await node.call(wire.RECLAIM, wire.RowsCall(RANGE, wire.ANY_CONFIG, list(names)))
+    frame = await node.call(
+        wire.RECLAIM, maintenance_wire.RowsCall(RANGE, wire.ANY_CONFIG, list(names))
+    )
     assert frame.status == wire.OK
-    return wire.decode_count(frame.body)
+    return maintenance_wire.decode_count(frame.body)
 
 
 async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes, bytes]]:
-    frame = await node.call(wire.TOMBSTONES, wire.TombstonesCall(RANGE, wire.ANY_CONFIG, b"", upto))
-    return wire.decode_tombstones(frame.body).rows
+    frame = await node.call(
+        wire.TOMBSTONES, maintenance_wire.TombstonesCall(RANGE, wire.ANY_CONFIG, b"", upto)
+    )
+    return maintenance_wire.decode_tombstones(frame.body).rows
 
 
 async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b"") -> int:
@@ -59,7 +65,7 @@ def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
         assert await raise_floor(node, ballot(now)) == wire.OK
         for clock, status in ((now - 9, wire.OK), (now, wire.OK), (now + 1, wire.FAILED)):
             floor = had_by_all(ballot(clock))
-            call = wire.Floor(RANGE, wire.ANY_CONFIG, floor, floor)
+            call = maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor, floor)
             assert (await node.call(wire.FLOOR, call)).status == status
             assert bool(node.device.state.doubt) == (status != wire.OK)
 
@@ -130,9 +136,10 @@ def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
         assert await reclaim(node, *others) == 0
         assert node.device.log.position == position
         holds = await node.call(
-            wire.HOLDS, wire.RowsCall(RANGE, wire.ANY_CONFIG, [*others, (b"dead", ballot(5))])
+            wire.HOLDS,
+            maintenance_wire.RowsCall(RANGE, wire.ANY_CONFIG, [*others, (b"dead", ballot(5))]),
         )
-        assert wire.decode_have(holds.body) == [False, False, True, False, True]
+        assert maintenance_wire.decode_have(holds.body) == [False, False, True, False, True]
         assert await tombstones(node, ballot(6)) == [(b"dead", ballot(5))]
         assert await reclaim(node, (b"dead", ballot(5))) == 1
         assert await tombstones(node) == [(b"newer", ballot(7))]
@@ -215,8 +222,8 @@ def test_tombstone_listing_is_paged() -> None:
         listed, after = [], b""
         pages = 0
         while pages == 0 or after:
-            call = wire.TombstonesCall(RANGE, wire.ANY_CONFIG, after, ballot(5))
-            page = wire.decode_tombstones((await node.call(wire.TOMBSTONES, call)).body)
+            call = maintenance_wire.TombstonesCall(RANGE, wire.ANY_CONFIG, after, ballot(5))
+            page = maintenance_wire.decode_tombstones((await node.call(wire.TOMBSTONES, call)).body)
             listed += [name for name, _ in page.rows]
             after = page.after
             pages += 1

@@ -12,7 +12,7 @@ import pytest
 
 from core.checksum import block_sums
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.index import rows
 from objectd.log import record as records
 from objectd.maintenance import compact
@@ -170,7 +170,7 @@ def test_damaged_register_is_reported_again_after_a_restart() -> None:
     on_node(work)
 
 
-async def restore(node: Node, damages: wire.Damages) -> None:
+async def restore(node: Node, damages: maintenance_wire.Damages) -> None:
     """Replace the damaged items as repair would, and assert that none remain."""
     for piece in damages.pieces:
         data = data_of(piece.blob)
@@ -180,7 +180,7 @@ async def restore(node: Node, damages: wire.Damages) -> None:
         number = NAMES.index(register.name)
         parts = body_parts(number, inline_bytes=300)
         assert (await node.accept(register.name, ballot(5), parts)).status == wire.OK
-    assert node.device.damage.told(9) == wire.Damages([], [])
+    assert node.device.damage.told(9) == maintenance_wire.Damages([], [])
     assert node.device.status().damaged == 0
 
 

@@ -16,7 +16,7 @@ from core.ballot import ZERO, stage_of
 from core.checksum import sums_match
 from core.limits import SUM_BLOCK_BYTES
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.device import FULL_RESERVE_BYTES
 from objectd.index import rows
 from objectd.index.listing import SKIPS_MAX
@@ -670,8 +670,10 @@ def test_corrupt_blob_counts_as_missing_until_stored_again() -> None:
 
     async def work(node: Node) -> None:
         async def availability() -> list[bool]:
-            frame = await node.call(wire.HAVE, wire.HaveCall([(b"b" * 16, 0), (b"c" * 16, 0)]))
-            return wire.decode_have(frame.body)
+            frame = await node.call(
+                wire.HAVE, maintenance_wire.HaveCall([(b"b" * 16, 0), (b"c" * 16, 0)])
+            )
+            return maintenance_wire.decode_have(frame.body)
 
         assert await node.put_blob(b"b" * 16, data) == wire.OK
         assert await availability() == [True, False]

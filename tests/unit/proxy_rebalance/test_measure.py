@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from objectd import wire
+from objectd import maintenance_wire
 from ring.build import build
 from ring.epoch import Epoch
 from sim.cluster import build_draft
@@ -31,9 +31,9 @@ def full(epoch: Epoch) -> dict[int, Table]:
 def hold(
     tables: dict[int, Table], device: int, partition: int, pieces: int = 10, digest: bytes = FULL
 ) -> None:
-    row = wire.PiecesRow(0, partition, 0, pieces, pieces * PIECE_BYTES, digest)
+    row = maintenance_wire.PiecesRow(0, partition, 0, pieces, pieces * PIECE_BYTES, digest)
     tables[device].pieces[0, partition, 0] = row
-    tables[device].ranges[partition] = wire.RangesOfRow(partition, 1, 2, digest)
+    tables[device].ranges[partition] = maintenance_wire.RangesOfRow(partition, 1, 2, digest)
 
 
 def test_cluster_that_matches_the_ring_is_settled() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from objectd import wire
+from objectd import maintenance_wire
 from store.repair.plan import Release, Table, piece_work, range_work
 from tests.support.local_cluster import ring_of
 
@@ -27,7 +27,7 @@ class DeviceTables:
         self.tables = {device: Table({}, {}) for device in range(6)}
 
     def piece(self, device: int, key: tuple[int, int, int], count: int = 10) -> DeviceTables:
-        row = wire.PiecesRow(*key, count, 100 * count, bytes([count]) * 16)
+        row = maintenance_wire.PiecesRow(*key, count, 100 * count, bytes([count]) * 16)
         self.tables[device].pieces[key] = row
         return self
 
@@ -121,8 +121,10 @@ def test_ranges_are_compared_by_partition() -> None:
     state = DeviceTables()
     a, b, c = (device.id for device in EPOCH.primaries(5, 3))
     for device, digest in ((a, b"1"), (b, b"1"), (c, b"2")):
-        state.tables[device].ranges[5] = wire.RangesOfRow(5, 1, 1, digest * 16)
-    state.tables[stray_of(REPLICATED, 5)].ranges[5] = wire.RangesOfRow(5, 1, 1, b"3" * 16)
+        state.tables[device].ranges[5] = maintenance_wire.RangesOfRow(5, 1, 1, digest * 16)
+    state.tables[stray_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangesOfRow(
+        5, 1, 1, b"3" * 16
+    )
     assert range_work(EPOCH, state.tables, a) == {5: [c]}
     assert range_work(EPOCH, state.tables, c) == {5: sorted([a, b])}
     assert range_work(EPOCH, state.tables, stray_of(REPLICATED, 5)) == {}

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.index import rows
 from store.cluster import Target
 from store.containers import OBJECTS
@@ -178,7 +178,7 @@ def test_sweep_begun_on_one_device_does_not_block_its_repair(
         target = next(
             candidate for candidate in cluster.cluster.targets if candidate.device == away
         )
-        begin = wire.encode(wire.SweepCall(1))
+        begin = wire.encode(maintenance_wire.SweepCall(1))
         assert (await target.link.ask(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
         assert (await repair(cluster)).registers
         assert (await repair(cluster)).registers
@@ -258,7 +258,7 @@ def reads(cluster: LocalCluster) -> int:
 
 
 async def drop(target: Target, blob: bytes, fragment: int) -> None:
-    head = wire.encode(wire.DropPieces([(blob, fragment)]))
+    head = wire.encode(maintenance_wire.DropPieces([(blob, fragment)]))
     assert (await target.bulk.ask(wire.DROP_PIECES, target.device, head)).status == wire.OK
 
 

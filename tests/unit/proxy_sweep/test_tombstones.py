@@ -9,7 +9,7 @@ import pytest
 
 from core.ballot import clock_of
 from core.errors import NotFound, UnknownOutcome
-from objectd import wire
+from objectd import maintenance_wire, wire
 from store import envelope as envelopes
 from store.record import ObjectName
 from store.registers import _Attempt
@@ -31,7 +31,7 @@ def tombstone_count(cluster: LocalCluster) -> int:
         for range_id in device.ranges():
             count += len(
                 device.reclaim.tombstones(
-                    wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
+                    maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
                 ).rows
             )
     return count
