@@ -10,9 +10,8 @@ that has the customer key.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import NamedTuple
 
 import msgspec
 
@@ -24,21 +23,22 @@ from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
     SALT_BYTES,
     Body,
-    Layout,
-    Piece,
     layout_of,
 )
+from proxy.encryption.decryption import decrypt_all, decrypt_range, with_ciphertext_size
+from proxy.encryption.drafts import copy_draft, encrypted_draft
 from proxy.encryption.encrypting_stream import EncryptingStream
 from proxy.encryption.envelope import (
     AES256,
     CUSTOMER,
-    KMS,
     DataKey,
     EncryptionEnvelope,
     Method,
     seal_of,
 )
-from proxy.encryption.master_keys import Keys, MasterKeys, NamedKeys, keys_of
+from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_required
+from proxy.encryption.master_keys import MasterKeys, NamedKeys
+from proxy.encryption.view import Part, SseParameters, View
 from store.contract import Change, Check, Finish, Near, Store
 from store.decision import source_changed, unchanged
 from store.record import (
@@ -54,31 +54,6 @@ from store.record import (
 
 RESERVED = "."  # Prefix of the internal accounts, which hold system records without bodies.
 NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
-
-
-class SseParameters(NamedTuple):
-    """A request's encryption parameters. `read_key` is the customer key for reads."""
-
-    method: Method | None = None
-    read_key: bytes = b""
-
-
-class Part(NamedTuple):
-    """The upload part that a request writes."""
-
-    upload: StoredObject
-    number: int
-
-
-class View(NamedTuple):
-    """Per-request settings of the store.
-
-    If `shows_md5`, entity tags are plaintext MD5s for every encryption method.
-    """
-
-    asked: SseParameters = SseParameters()
-    part: Part | None = None
-    shows_md5: bool = True
 
 
 class EncryptedStore:
@@ -102,9 +77,11 @@ class EncryptedStore:
         self._env = env
         self._masters = masters
         self._named_keys = named_keys
+        self._wrapper = KeyWrapper(env, masters, named_keys)
         self.default = default
         self._view = view
         self._asked, self._part, self._shows_md5 = view
+        self._draft = partial(encrypted_draft, env, shows_md5=view.shows_md5)
         # Operations without a body are delegated directly.
         self.get_account = store.get_account
         self.account_attributes = store.account_attributes
@@ -161,101 +138,20 @@ class EncryptedStore:
 
     # -- Keys -------------------------------------------------------------------------------------
 
-    async def _keys(self, method: Method) -> Keys:
-        """Return the master keys for a method.
-
-        Raises:
-            Refused: The KMS key is missing or disabled.
-            Unavailable: The keys cannot be loaded.
-        """
-        if method.kind != KMS or not method.key_id:
-            return self._masters.current()
-        key = await self._named_keys.get(method.key_id)
-        if not key.enabled:
-            raise Refused("KMS.DisabledException", f"Key {method.key_id!r} is disabled")
-        return keys_of(list(key.versions))
-
-    def _salt(self) -> bytes:
-        return self._env.random_bytes(SALT_BYTES)
-
-    def _secret_of(self, where: ObjectName, method: Method, key: DataKey) -> bytes:
-        """Return the secret for the master key to wrap.
-
-        With SSE-C, this is the data key already wrapped by the customer key.
-        """
-        if method.kind != CUSTOMER:
-            return key.packed
-        return envelope.wrap(
-            method.customer_key, key.packed, _customer_key_binding(where), self._salt()
-        )
-
-    def _sealed(
-        self, keys: Keys, where: ObjectName, method: Method, secret: bytes, layout: Layout
-    ) -> Callable[[Mapping[str, str]], dict[str, str]]:
-        """Return a function that converts an object's attributes to their stored form."""
-
-        def attributes_of(plain_attributes: Mapping[str, str]) -> dict[str, str]:
-            method_fields = (method.kind, method.key_id, method.context, method.bucket_key)
-            new = EncryptionEnvelope(*method_fields, b"", b"", layout)
-            bound = new.associated_data(where)
-            master, sealed = keys.seal(secret, bound, self._salt())
-            hidden = envelope.sensitive_attributes(plain_attributes) if method.is_opaque else {}
-            wrapped_hidden = b""
-            if hidden:
-                packed = msgspec.msgpack.encode(hidden)
-                _, wrapped_hidden = keys.seal(packed, bound + envelope.HIDDEN, self._salt())
-            new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=wrapped_hidden)
-            visible = {
-                name: value for name, value in plain_attributes.items() if name not in hidden
-            }
-            return {**visible, envelope.ATTRIBUTE: envelope.attribute_of(new)}
-
-        return attributes_of
-
-    async def _hidden(self, where: ObjectName, sealed: EncryptionEnvelope) -> dict[str, str]:
-        """Decrypt the attributes that are hidden from readers without the store's keys."""
-        keys = await self._keys(sealed.method)
-        packed = keys.open(
-            sealed.master, sealed.hidden, sealed.associated_data(where) + envelope.HIDDEN
-        )
-        return msgspec.msgpack.decode(packed, type=dict[str, str])
-
-    async def _secret(self, where: ObjectName, sealed: EncryptionEnvelope) -> bytes:
-        """Unwrap the envelope's secret. Raise Corrupt, Refused or Unavailable on failure."""
-        keys = await self._keys(sealed.method)
-        return keys.open(sealed.master, sealed.sealed, sealed.associated_data(where))
-
-    async def _data_key(
-        self, where: ObjectName, sealed: EncryptionEnvelope, customer_key: bytes
-    ) -> DataKey:
-        """Return an object's data key.
-
-        Raise Refused if a required customer key is missing or wrong.
-        """
-        secret = await self._secret(where, sealed)
-        if sealed.kind == CUSTOMER:
-            if not customer_key:
-                raise key_required()
-            opened = envelope.unwrap(customer_key, secret, _customer_key_binding(where))
-            if opened is None:
-                raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
-            secret = opened
-        return envelope.data_key(secret)
-
     async def check_key(self, stored: StoredObject) -> None:
-        """Check that this request can decrypt an object, raising as `_data_key` does."""
+        """Check that this request can decrypt an object, raising as `KeyWrapper.data_key` does."""
         sealed = seal_of(stored.record.attributes)
         if sealed is not None:
-            await self._data_key(stored.where, sealed, self._asked.read_key)
+            await self._wrapper.data_key(stored.where, sealed, self._asked.read_key)
 
     async def has_key_of(self, upload: StoredObject) -> bool:
         """Return True if this request has the customer key of an SSE-C upload."""
         sealed, method = seal_of(upload.record.attributes), self._asked.method
         if sealed is None or method is None:
             return False
-        secret = await self._secret(upload.where, sealed)
+        secret = await self._wrapper.unwrap_secret(upload.where, sealed)
         return (
-            envelope.unwrap(method.customer_key, secret, _customer_key_binding(upload.where))
+            envelope.unwrap(method.customer_key, secret, customer_key_binding(upload.where))
             is not None
         )
 
@@ -284,19 +180,22 @@ class EncryptedStore:
         can_open = sealed.kind != CUSTOMER or bool(self._asked.read_key)
         if key is None and can_open and (stored.inline or sealed.hidden or self._shows_md5):
             try:
-                key = await self._data_key(stored.where, sealed, self._asked.read_key)
+                key = await self._wrapper.data_key(stored.where, sealed, self._asked.read_key)
             except Refused:  # The key is disabled or wrong. A later read reports the error.
                 if is_read and sealed.kind != CUSTOMER:
                     raise
         if key is not None:
             if stored.inline:
                 plan = chunks.plan(sealed.layout, key.key, 0, size)
-                inline = b"".join(_decrypt_all(plan.pieces, stored.inline))
+                inline = b"".join(decrypt_all(plan.pieces, stored.inline))
             if self._shows_md5 and sealed.method.is_opaque and len(etag) == 2 * len(key.md5):
                 etag = key.md5.hex()  # Entity tags of manifests and links are longer.
         attributes = stored.record.attributes
         if sealed.hidden and key is not None:
-            attributes = {**attributes, **await self._hidden(stored.where, sealed)}
+            attributes = {
+                **attributes,
+                **await self._wrapper.hidden_attributes(stored.where, sealed),
+            }
         record = msgspec.structs.replace(
             stored.record, body_size=size, etag=etag, attributes=attributes
         )
@@ -315,44 +214,10 @@ class EncryptedStore:
             return _once(stored_object.inline[start : start + length])
         if sealed.kind == CUSTOMER and not self._asked.read_key:
             raise key_required()
-        return self._read(stored_object, sealed, start, length)
-
-    async def _read(
-        self, stored_object: StoredObject, sealed: EncryptionEnvelope, start: int, length: int
-    ) -> AsyncIterator[bytes]:
-        key = await self._data_key(stored_object.where, sealed, self._asked.read_key)
-        if length <= 0:
-            return
-        plan = chunks.plan(sealed.layout, key.key, start, length)
-        stored = self._store.read(self._stored(stored_object, sealed), plan.start, plan.length)
-        try:
-            # Batch the chunks, because each yielded piece has a cost.
-            rest, ready = memoryview(b""), list[bytes]()
-            for piece in plan.pieces:
-                chunk, rest = rest[: piece.length], rest[piece.length :]
-                while len(chunk) < piece.length:
-                    if ready:
-                        yield b"".join(ready)
-                        ready.clear()
-                    following = await anext(stored, None)
-                    if following is None:
-                        raise Corrupt("BodyCut", "an encrypted body is truncated")
-                    rest = memoryview(following)
-                    missing = piece.length - len(chunk)
-                    chunk = memoryview(b"".join((chunk, rest[:missing])))
-                    rest = rest[missing:]
-                ready.append(piece.decrypt(chunk))
-            yield b"".join(ready)
-        finally:
-            close = getattr(stored, "aclose", None)
-            if close is not None:
-                await close()
-
-    @staticmethod
-    def _stored(stored_object: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
-        """Return the object with the ciphertext size that the underlying store uses."""
-        record = msgspec.structs.replace(stored_object.record, body_size=sealed.layout.sealed_size)
-        return stored_object._replace(record=record)
+        load_key = partial(
+            self._wrapper.data_key, stored_object.where, sealed, self._asked.read_key
+        )
+        return decrypt_range(self._store, stored_object, sealed, load_key, start, length)
 
     def near(self, stored_object: StoredObject) -> Near | None:
         """Return direct access to a body, or None if it is encrypted."""
@@ -430,35 +295,26 @@ class EncryptedStore:
         check: Check | None,
         policy: str,
     ) -> StoredObject:
-        keys = await self._keys(method)  # Report missing keys before reading the body.
-        writing = EncryptingStream(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
+        keys = await self._wrapper.master_keys(
+            method
+        )  # Report missing keys before reading the body.
+        writing = EncryptingStream(
+            self._env, self._env.random_bytes(DATA_KEY_BYTES), self._wrapper.new_salt()
+        )
 
         def sealed(_: BodyDigest) -> Draft:
             draft = finish(writing.digest)
             key = writing.key if where.space != UPLOADS else DataKey(writing.key.key)
-            secret = self._secret_of(where, method, key)
-            attributes_of = self._sealed(keys, where, method, secret, writing.layout)
+            secret = self._wrapper.secret_to_wrap(where, method, key)
+            attributes_of = self._wrapper.attribute_encoder(
+                keys, where, method, secret, writing.layout
+            )
             return self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
 
         stored = await self._store.put_object(
             where, writing.stream(body), sealed, check=check, hashed=False, policy=policy
         )
         return await self._plain(stored, writing.key)
-
-    def _draft(
-        self, draft: Draft, method: Method, digest: BodyDigest, attributes: dict[str, str]
-    ) -> Draft:
-        """Return the draft that describes an encrypted body to the underlying store."""
-        return draft._replace(
-            attributes=attributes,
-            size=digest.size if draft.size is None else draft.size,
-            etag=draft.etag or self._tag(method, digest.md5),
-        )
-
-    def _tag(self, method: Method, md5: str) -> str:
-        """Return the entity tag of a new body."""
-        is_opaque = method.is_opaque and not self._shows_md5
-        return self._env.random_bytes(16).hex() if is_opaque else md5
 
     async def _put_part(
         self,
@@ -478,8 +334,8 @@ class EncryptedStore:
             return await self._store.put_object(where, body, finish, check=check, policy=policy)
         method = self._asked.method
         customer_key = b"" if method is None else method.customer_key
-        key = await self._data_key(part.upload.where, of, customer_key)
-        salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._salt()[NUMBER_BYTES:]
+        key = await self._wrapper.data_key(part.upload.where, of, customer_key)
+        salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._wrapper.new_salt()[NUMBER_BYTES:]
         writing = EncryptingStream(self._env, key.key, salt)
 
         def sealed(_: BodyDigest) -> Draft:
@@ -508,11 +364,13 @@ class EncryptedStore:
             return await self._store.put_bytes(
                 where, body, draft, check=check, series=series, stored=stored
             )
-        keys = await self._keys(method)
-        writing = EncryptingStream(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
+        keys = await self._wrapper.master_keys(method)
+        writing = EncryptingStream(
+            self._env, self._env.random_bytes(DATA_KEY_BYTES), self._wrapper.new_salt()
+        )
         body = b"".join([piece async for piece in writing.stream(_once(body))])
-        secret = self._secret_of(where, method, writing.key)
-        attributes_of = self._sealed(keys, where, method, secret, writing.layout)
+        secret = self._wrapper.secret_to_wrap(where, method, writing.key)
+        attributes_of = self._wrapper.attribute_encoder(keys, where, method, secret, writing.layout)
         draft = self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
         written = await self._store.put_bytes(
             where, body, draft, check=check, series=series, stored=stored
@@ -571,10 +429,12 @@ class EncryptedStore:
         sealed = seal_of(old.record.attributes)
         if sealed is None:
             raise Refused("NotEncrypted", "the object is not encrypted")
-        key = await self._data_key(where, sealed, b"")
-        hidden = await self._hidden(where, sealed) if sealed.hidden else {}
-        keys = await self._keys(method)
-        attributes_of = self._sealed(keys, where, method, key.packed, sealed.layout)
+        key = await self._wrapper.data_key(where, sealed, b"")
+        hidden = await self._wrapper.hidden_attributes(where, sealed) if sealed.hidden else {}
+        keys = await self._wrapper.master_keys(method)
+        attributes_of = self._wrapper.attribute_encoder(
+            keys, where, method, key.packed, sealed.layout
+        )
         attribute = old.record.attributes[envelope.ATTRIBUTE]
 
         def change(record: ObjectRecord) -> Draft:
@@ -618,44 +478,24 @@ class EncryptedStore:
                     source, where, draft, check=check, policy=policy
                 )
             method = sealed.method if sealed.kind != CUSTOMER else Method(AES256)
-        draft = self._copied(source.record, sealed, method, draft)
+        draft = copy_draft(
+            self._env, source.record, sealed, method, draft, shows_md5=self._shows_md5
+        )
         stored = await self._stored_now(source, sealed)
         if sealed is None or CUSTOMER in {sealed.kind, method.kind} or not source.record.manifest:
             if source.where == where and source.record.versions is None:
                 check = unchanged(stored.record, check)
             body = self.read(source)
             return await self._put(where, method, body, lambda _: draft, check, policy or "")
-        key = await self._data_key(source.where, sealed, b"")
-        keys = await self._keys(method)
-        attributes_of = self._sealed(keys, where, method, key.packed, sealed.layout)
+        key = await self._wrapper.data_key(source.where, sealed, b"")
+        keys = await self._wrapper.master_keys(method)
+        attributes_of = self._wrapper.attribute_encoder(
+            keys, where, method, key.packed, sealed.layout
+        )
         digest = BodyDigest(source.record.size, key.md5.hex())
         draft = self._draft(draft, method, digest, attributes_of(draft.attributes))
         copied = await self._store.copy_object(stored, where, draft, check=check, policy=policy)
         return await self._plain(copied, key)
-
-    def _copied(
-        self, source: ObjectRecord, sealed: EncryptionEnvelope | None, method: Method, draft: Draft
-    ) -> Draft:
-        """Return the draft for an encrypted copy.
-
-        It keeps the source's entity tag, unless the copy must hide an MD5 or must show one that the
-        source lacks.
-        """
-        draft = draft._replace(size=source.size if draft.size is None else draft.size)
-        if draft.etag is not None:
-            return draft
-        was_opaque = sealed is not None and sealed.method.is_opaque
-        if method.is_opaque and not self._shows_md5:
-            is_kept = was_opaque
-        else:
-            is_kept = not was_opaque or bool(source.parts)
-        if is_kept:
-            return draft._replace(etag=source.etag)
-        if source.parts:  # The MD5s of the parts would reveal as much.
-            parts = tuple(msgspec.structs.replace(part, etag="") for part in source.parts)
-            tag = f"{self._env.random_bytes(16).hex()}-{len(parts)}"
-            return draft._replace(etag=tag, parts=parts)
-        return draft
 
     async def _stored_now(
         self, source: StoredObject, sealed: EncryptionEnvelope | None
@@ -667,7 +507,7 @@ class EncryptedStore:
         if sealed is None:
             return source
         if not sealed.method.is_opaque:
-            return self._stored(source, sealed)
+            return with_ciphertext_size(source, sealed)
         version_id = None if source.record.versions is None else source.record.version_id
         # The plaintext view differs from the stored record, so read the record again.
         now = await self._store.get_object(source.where, version_id=version_id)
@@ -727,8 +567,10 @@ class EncryptedStore:
         part_objects = [part for part, _, _ in pieces]
         marked = zip(part_objects, draft.parts, strict=True)
         layout = layout_of([_part_body(part.record, mark) for part, mark in marked])
-        secret = await self._secret(where, of)
-        attributes_of = self._sealed(await self._keys(of.method), where, of.method, secret, layout)
+        secret = await self._wrapper.unwrap_secret(where, of)
+        attributes_of = self._wrapper.attribute_encoder(
+            await self._wrapper.master_keys(of.method), where, of.method, secret, layout
+        )
         digest = BodyDigest(layout.size, "")
         stored = [(part, 0, chunks.ciphertext_size(part.record.size)) for part in part_objects]
         return stored, self._draft(draft, of.method, digest, attributes_of(draft.attributes))
@@ -762,27 +604,6 @@ def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
     return Body(salt, record.size)
 
 
-def _decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
-    at = 0
-    for piece in pieces:
-        yield piece.decrypt(stored[at : at + piece.length])
-        at += piece.length
-
-
 async def _once(data: bytes) -> AsyncIterator[bytes]:
     if data:
         yield data
-
-
-def _customer_key_binding(where: ObjectName) -> bytes:
-    """Return the associated data for wrapping with a customer key."""
-    return "\0".join(envelope.object_path(where)).encode()
-
-
-def key_required() -> Refused:
-    """Return the error for a request that lacks an object's customer key."""
-    return Refused(
-        "CustomerKeyRequired",
-        "The object was stored using a form of Server Side Encryption. The correct parameters "
-        "must be provided to retrieve the object.",
-    )

@@ -20,7 +20,9 @@ from core.http.server import Response, header_text
 from proxy.encryption import bucket_default
 from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, name_of, seal_of
-from proxy.encryption.store import EncryptedStore, SseParameters, key_required
+from proxy.encryption.key_wrapper import key_required
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
 from proxy.s3.authorization import reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented

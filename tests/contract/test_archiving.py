@@ -16,7 +16,8 @@ from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
 from proxy.encryption.bucket_default import BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
-from proxy.encryption.store import EncryptedStore, SseParameters
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, on_store, put, read, refused, where

@@ -8,7 +8,6 @@ MAX_LINES = 600
 # These modules are waiting to be split. Entries may be removed but not added.
 OVERSIZED = {
     "computed/api/server_actions.py",
-    "proxy/encryption/store.py",
     "stackd/cloudformation/api.py",
     "stackd/engine/converge.py",
     "stackd/resources/server.py",

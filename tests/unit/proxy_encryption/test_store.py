@@ -17,7 +17,8 @@ from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
-from proxy.encryption.store import EncryptedStore, SseParameters
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
 from store.cluster_store import ClusterStore
 from store.record import PARTS, UPLOADS, BodyDigest, Draft, ObjectName, PartMark, StoredObject
 from tests.support.local_cluster import LocalCluster

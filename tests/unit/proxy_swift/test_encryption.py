@@ -12,7 +12,8 @@ import pytest
 
 from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, KMS, Method
-from proxy.encryption.store import EncryptedStore, SseParameters
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
 from proxy.swift.app import SwiftFront
 from store.record import Draft, ObjectName
 from tests.support.encrypted_store import encrypted

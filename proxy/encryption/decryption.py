@@ -1,0 +1,79 @@
+"""Decryption of stored object bodies."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+import msgspec
+
+from core.errors import Corrupt
+from proxy.encryption import chunks
+from proxy.encryption.chunks import (
+    Piece,
+)
+from proxy.encryption.envelope import (
+    DataKey,
+    EncryptionEnvelope,
+)
+from store.contract import Store
+from store.record import (
+    StoredObject,
+)
+
+
+async def decrypt_range(
+    store: Store,
+    stored_object: StoredObject,
+    sealed: EncryptionEnvelope,
+    load_key: Callable[[], Awaitable[DataKey]],
+    start: int,
+    length: int,
+) -> AsyncIterator[bytes]:
+    """Stream a plaintext byte range of a body that is stored in blobs.
+
+    `load_key` is called when the first piece is requested.
+
+    Raises:
+        Corrupt: The body is truncated or fails authentication.
+    """
+    key = await load_key()
+    if length <= 0:
+        return
+    plan = chunks.plan(sealed.layout, key.key, start, length)
+    stored = store.read(with_ciphertext_size(stored_object, sealed), plan.start, plan.length)
+    try:
+        # Batch the chunks, because each yielded piece has a cost.
+        rest, ready = memoryview(b""), list[bytes]()
+        for piece in plan.pieces:
+            chunk, rest = rest[: piece.length], rest[piece.length :]
+            while len(chunk) < piece.length:
+                if ready:
+                    yield b"".join(ready)
+                    ready.clear()
+                following = await anext(stored, None)
+                if following is None:
+                    raise Corrupt("BodyCut", "an encrypted body is truncated")
+                rest = memoryview(following)
+                missing = piece.length - len(chunk)
+                chunk = memoryview(b"".join((chunk, rest[:missing])))
+                rest = rest[missing:]
+            ready.append(piece.decrypt(chunk))
+        yield b"".join(ready)
+    finally:
+        close = getattr(stored, "aclose", None)
+        if close is not None:
+            await close()
+
+
+def decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
+    """Decrypt the consecutive chunks of a body that is in memory."""
+    at = 0
+    for piece in pieces:
+        yield piece.decrypt(stored[at : at + piece.length])
+        at += piece.length
+
+
+def with_ciphertext_size(stored_object: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
+    """Return the object with the ciphertext size that the underlying store uses."""
+    record = msgspec.structs.replace(stored_object.record, body_size=sealed.layout.sealed_size)
+    return stored_object._replace(record=record)

@@ -1,0 +1,70 @@
+"""Record drafts for encrypted bodies, with entity tags that hide the MD5 where required."""
+
+from __future__ import annotations
+
+import msgspec
+
+from core.env import Env
+from proxy.encryption.envelope import (
+    EncryptionEnvelope,
+    Method,
+)
+from store.record import (
+    BodyDigest,
+    Draft,
+    ObjectRecord,
+)
+
+
+def encrypted_draft(
+    env: Env,
+    draft: Draft,
+    method: Method,
+    digest: BodyDigest,
+    attributes: dict[str, str],
+    *,
+    shows_md5: bool,
+) -> Draft:
+    """Return the draft that describes an encrypted body to the underlying store."""
+    return draft._replace(
+        attributes=attributes,
+        size=digest.size if draft.size is None else draft.size,
+        etag=draft.etag or _new_etag(env, method, digest.md5, shows_md5=shows_md5),
+    )
+
+
+def _new_etag(env: Env, method: Method, md5: str, *, shows_md5: bool) -> str:
+    """Return the entity tag of a new body."""
+    is_opaque = method.is_opaque and not shows_md5
+    return env.random_bytes(16).hex() if is_opaque else md5
+
+
+def copy_draft(
+    env: Env,
+    source: ObjectRecord,
+    sealed: EncryptionEnvelope | None,
+    method: Method,
+    draft: Draft,
+    *,
+    shows_md5: bool,
+) -> Draft:
+    """Return the draft for an encrypted copy.
+
+    It keeps the source's entity tag, unless the copy must hide an MD5 or must show one that the
+    source lacks.
+    """
+    draft = draft._replace(size=source.size if draft.size is None else draft.size)
+    if draft.etag is not None:
+        return draft
+    was_opaque = sealed is not None and sealed.method.is_opaque
+    if method.is_opaque and not shows_md5:
+        is_kept = was_opaque
+    else:
+        is_kept = not was_opaque or bool(source.parts)
+    if is_kept:
+        return draft._replace(etag=source.etag)
+    if source.parts:  # The MD5s of the parts would reveal as much.
+        parts = tuple(msgspec.structs.replace(part, etag="") for part in source.parts)
+        tag = f"{env.random_bytes(16).hex()}-{len(parts)}"
+        return draft._replace(etag=tag, parts=parts)
+    return draft
