@@ -11,7 +11,6 @@ OVERSIZED = {
     "stackd/cloudformation/api.py",
     "stackd/engine/converge.py",
     "stackd/resources/server.py",
-    "store/cluster_store.py",
 }
 
 

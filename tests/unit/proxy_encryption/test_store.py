@@ -267,7 +267,7 @@ async def forge(below: ClusterStore, target: ObjectName, record: Any, inline: by
     from store import names
 
     entry = names.object_entry(record, inline)
-    await below._mutate(target, lambda _: entry)
+    await below.records.mutate(target, lambda _: entry)
 
 
 @pytest.mark.parametrize("size", [SMALL, MIDDLE])

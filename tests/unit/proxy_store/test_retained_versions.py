@@ -117,14 +117,14 @@ def test_adjacent_versions_can_be_deleted_concurrently(monkeypatch: pytest.Monke
     async def work(cloud: Cloud) -> None:
         await versioning(cloud)
         ids = [await put(cloud, b"%d" % n * 20_000, attributes=LONG) for n in range(3)]
-        fetch = cloud.store._fetch
+        fetch = cloud.store.records._load_overflow
 
         async def late(*arguments: Any) -> None:
             monkeypatch.undo()
             await cloud.store_of(1).delete_version(K, ids[1])
             await fetch(*arguments)
 
-        monkeypatch.setattr(cloud.store, "_fetch", late)
+        monkeypatch.setattr(cloud.store.records, "_load_overflow", late)
         await cloud.store.delete_version(K, ids[2])
         rows = (await cloud.store.list_versions(A, C, ListQuery())).rows
         assert [row.summary and row.summary.version_id for row in rows] == ids[:1]
@@ -147,7 +147,7 @@ def test_version_can_be_read_while_it_becomes_current(monkeypatch: pytest.Monkey
                 await cloud.store_of(1).delete_version(K, new)
             return await get(name, **options)
 
-        monkeypatch.setattr(cloud.store, "get_object", late)
+        monkeypatch.setattr(cloud.store.records, "get_object", late)
         stored = await get(K, version_id=old)
         assert stored.record.attributes == LONG
         with pytest.raises(NotFound):

@@ -218,7 +218,7 @@ def test_random_history_matches_the_version_model(seed: int) -> None:
     async def work(cloud: Cloud) -> None:
         if seed % 2:  # Store every older version separately.
             for number in range(2):
-                cloud.store_of(number)._long_version_bytes = 0
+                cloud.store_of(number).records._long_version_bytes = 0
         history = History(cloud, seed)
         for _ in range(30):
             await history.step()

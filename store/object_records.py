@@ -1,0 +1,398 @@
+"""Reads and mutations of object records, each of which is stored in one register.
+
+A mutation can need work outside the register, such as moving an old version's inline body to blobs
+or its long fields to an overflow record. `ObjectRecords` does that work and retries the mutation.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
+from store import envelope, names, object_lock, versions
+from store.blobs import Blobs
+from store.cluster import Cluster
+from store.concurrent import each
+from store.containers import Containers, Handle
+from store.contract import (
+    Deleted,
+)
+from store.decision import (
+    Decision,
+    InlineBody,
+    LongVersion,
+    Pruning,
+    Removal,
+    Succession,
+    TimeNeeded,
+    VersionAside,
+    is_over,
+    living,
+    no_version,
+    source_changed,
+    stored_record,
+)
+from store.deletion_clock import CertainTime
+from store.reaper import Reaper
+from store.record import (
+    OBJECTS,
+    VERSIONS,
+    ObjectName,
+    ObjectRecord,
+    StoredObject,
+)
+from store.register_types import Mutated, NewRecord, Register, Stored
+from store.registers import Registers
+
+log = logging.getLogger("ringstack.store")
+
+PRESERVING_MUTATIONS = (Removal, Pruning)  # Mutations that may leave the newest version unchanged.
+SHARED_AT_ONCE = 16  # Records marked concurrently as sharing their blobs.
+
+
+class ObjectRecords:
+    """The object records of a cluster. `Store` documents `get_object` and `own_blobs`."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        registers: Registers,
+        containers: Containers,
+        blobs: Blobs,
+        reaper: Reaper,
+        *,
+        time: CertainTime,
+        long_version_bytes: int,
+        broken: frozenset[str],
+    ) -> None:
+        self._env = cluster.env
+        self._registers = registers
+        self._containers = containers
+        self._blobs = blobs
+        self._reaper = reaper
+        self._time = time
+        self._cluster = cluster
+        self._long_version_bytes = long_version_bytes
+        self._broken = broken
+
+    # -- Reading -----------------------------------------------------------------------------------
+
+    async def get_object(
+        self, where: ObjectName, *, version_id: bytes | None = None
+    ) -> StoredObject:
+        names.check_names(where.account, where.container, where.name)
+
+        async def use(handle: Handle) -> StoredObject:
+            stored = await self._registers.read(register_of(handle, where))
+            if version_id is None:
+                return self._current_version(where, stored)
+            return self._object_version(where, stored, version_id, versioning_of(handle, where))
+
+        missed = ""
+        while True:
+            stored_object = await self._containers.at_stage(where.account, where.container, use)
+            name = stored_object.record.aside
+            if not name:
+                return stored_object
+            try:
+                rest = await self.get_object(overflow_name_of(where, name))
+            except NotFound:  # The version has since been deleted or become the newest.
+                missed = note_missing_overflow(name, missed)
+                continue
+            return stored_object._replace(
+                record=versions.merge_overflow(stored_object.record, rest.record)
+            )
+
+    def _current_version(self, where: ObjectName, stored: Stored) -> StoredObject:
+        record = stored_record(stored)
+        if record is None or is_over(record, self._env.wall_us()):
+            if record is not None and record.is_marker:
+                raise Deleted(where, record)
+            raise no_object(where)
+        return StoredObject(where, record, stored.inline, stored.ballot)
+
+    def _object_version(
+        self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
+    ) -> StoredObject:
+        newest = stored_record(stored)
+        for version in living(newest, self._env.wall_us(), versioning):
+            if version.version_id == version_id:
+                is_newest = newest is not None and newest.version_id == version_id
+                return StoredObject(
+                    where, version, stored.inline if is_newest else b"", stored.ballot
+                )
+        raise no_version()
+
+    # -- Mutations ---------------------------------------------------------------------------------
+
+    async def mutate(
+        self,
+        where: ObjectName,
+        decide: Callable[[Stored], NewRecord | None],
+        *,
+        needs_inline: bool = False,
+        series: str = "",
+        request_id: bytes = b"",
+    ) -> Mutated:
+        """Run one register mutation at the container's current stage."""
+
+        async def use(handle: Handle) -> Mutated:
+            versioning = versioning_of(handle, where)
+            if isinstance(decide, Succession):
+                decide.under(versioning, handle.record.attributes, self._long_version_bytes)
+                decide.location = where.account, where.container
+                if object_lock.BUCKET in handle.record.attributes:
+                    decide.begun_us = await self._time.least_us()
+            return await self._registers.mutate(
+                register_of(handle, where),
+                decide,
+                needs_inline=needs_inline
+                or bool(versioning)
+                or isinstance(decide, PRESERVING_MUTATIONS),
+                series=series.encode(),
+                request_id=request_id,
+            )
+
+        return await self._containers.at_stage(where.account, where.container, use)
+
+    async def commit(
+        self, where: ObjectName, decision: Decision, *, series: str = "", request_id: bytes = b""
+    ) -> StoredObject:
+        """Commit the record as the current version of `where` in one register mutation."""
+        outcome = await self.supersede(where, decision, series=series, request_id=request_id)
+        if request_id and outcome.new is None:
+            raise Conflict("AlreadyDone", "this request already took effect")
+        return self.finish_commit(where, decision, outcome)
+
+    def finish_commit(
+        self, where: ObjectName, decision: Decision, outcome: Mutated
+    ) -> StoredObject:
+        """Queue the replaced version's blobs for deletion, and return the new object."""
+        self._reaper.replaced(outcome, decision.made)
+        return StoredObject(where, decision.made, decision.body.inline, outcome.ballot)
+
+    async def supersede(
+        self,
+        where: ObjectName,
+        decide: Succession,
+        *,
+        series: str = "",
+        request_id: bytes = b"",
+    ) -> Mutated:
+        """Run a mutation that may keep the current record as an older version.
+
+        An older version cannot be inline, so its body is first written to blobs.
+        """
+        missed = ""
+        while True:
+            try:
+                outcome = await self.mutate(where, decide, series=series, request_id=request_id)
+            except InlineBody as old:
+                handle = await self._containers.cached(where.account, where.container)
+                policy = self._cluster.policies[handle.record.policy]
+                written = await self._blobs.write(policy, handle.range_id(where.space), old.inline)
+                decide.moved[old.inline] = written
+            except TimeNeeded:
+                decide.certain_us = await self.lock_time_us()
+            except LongVersion as long:
+                await self._write_overflow(where, decide, long.record)
+            except VersionAside as aside:
+                try:
+                    await self._load_overflow(where, decide, aside.name)
+                except (
+                    NotFound,
+                    PreconditionFailed,
+                ):  # The version has since been deleted or become the newest.
+                    missed = note_missing_overflow(aside.name, missed)
+            except Refused:
+                await self._try_clean_up(where, decide, None)
+                raise
+            else:
+                await self._try_clean_up(where, decide, outcome)
+                return outcome
+
+    async def lock_time_us(self) -> int:
+        """Return the time used to judge retention expiry, or raise Unavailable."""
+        if "locks-by-own-clock" in self._broken:
+            return self._env.wall_us()
+        return await self._time.now_us()
+
+    async def _write_overflow(
+        self, where: ObjectName, decide: Succession, record: ObjectRecord
+    ) -> None:
+        """Store the long fields of a version in a separate overflow record.
+
+        That record owns no blobs until the version becomes an older version.
+        """
+        name = f"{where.name}\0{self._env.random_bytes(16).hex()}"
+        stamp = await self._blobs.touch(record.manifest)
+        # Expiry applies to the object name, not to the version's content.
+        overflow = msgspec.structs.replace(record, part_of=where, borrowed=True, expires_s=0)
+        entry = names.object_entry(overflow, b"", stamp=stamp)
+        # This mutation will have finished by then.
+        look_s = self._env.wall_us() // 1_000_000 + names.PART_LOOK_S
+        entry = entry._replace(expires_s=look_s)
+        await self.mutate(overflow_name_of(where, name), lambda _: entry)
+        decide.aside[names.encode_object(record)] = name
+
+    async def _load_overflow(self, where: ObjectName, decide: Succession, name: str) -> None:
+        """Load the overflow record of a version that is about to become the newest.
+
+        Both records then reference its blobs, so they are marked as shared.
+        """
+        overflow = await self.get_object(overflow_name_of(where, name))
+        await self.share([overflow])
+        decide.fetched[name] = overflow.record, await self._blobs.touch(overflow.record.manifest)
+
+    async def _try_clean_up(
+        self, where: ObjectName, decide: Succession, outcome: Mutated | None
+    ) -> None:
+        """Release blobs and overflow records that a mutation has made unnecessary.
+
+        Failures are left to the cleanup of orphaned records and to the sweep.
+        """
+        if not (decide.moved or decide.aside or (outcome is not None and decide.versioning)):
+            return
+        try:
+            await self._clean_up(where, decide, outcome)
+        except RingstackError as error:
+            log.info(
+                "cleanup failed; the version's leftover data is removed later: %s", error.message
+            )
+
+    async def _clean_up(
+        self, where: ObjectName, decide: Succession, outcome: Mutated | None
+    ) -> None:
+        new_record = decide.made if outcome is not None else None
+        left = versions.history(new_record)
+        live_overflow_names = {version.aside for version in left}
+        for packed, name in decide.aside.items():
+            overflow_name = overflow_name_of(where, name)
+            if name in live_overflow_names:
+                left.append(names.decode_object(packed))
+                # Borrowed blobs are still referenced by other records.
+                if not left[-1].borrowed:
+                    await self.own_blobs(await self.get_object(overflow_name))
+            else:
+                await self.mutate(overflow_name, lambda _: NewRecord(envelope.NIL))
+        self._drop_moved(decide, left)
+        if outcome is None or outcome.new is None or not outcome.before.exists:
+            return
+        old = names.decode_object(outcome.before.record)
+        for name in versions.left_aside(old, new_record) - {""}:
+            gone = await self.mutate(
+                overflow_name_of(where, name), lambda _: NewRecord(envelope.NIL)
+            )
+            self._reaper.replaced(gone)
+
+    def _drop_moved(self, decide: Succession, live_versions: Iterable[ObjectRecord]) -> None:
+        """Drop the blobs written for versions that have since changed or been deleted."""
+        referenced = {extent.blob for version in live_versions for extent in version.manifest}
+        extents = [written.extent for written in decide.moved.values()]
+        self._blobs.drop(
+            [(extent.blob, extent.policy) for extent in extents if extent.blob not in referenced]
+        )
+
+    # -- Blob ownership ----------------------------------------------------------------------------
+
+    async def share(self, sources: Iterable[StoredObject]) -> None:
+        """Mark records as shared before any other record references their blobs.
+
+        Deleting one of the records then leaves the blobs in place. This is the only way to create a
+        second reference.
+
+        Raises:
+            PreconditionFailed: A source changed since it was read (SourceChanged). Its blobs may be
+                pending deletion and must not be referenced again.
+        """
+
+        async def mark_shared(source: StoredObject) -> None:
+            def decide(current: Stored) -> NewRecord | None:
+                newest, now = _version_with_same_manifest(current, source.record)
+                if now is None:
+                    raise source_changed()
+                return None if now.shared else _with_flags(current, newest, now, shared=True)
+
+            aside = source.record.aside
+            await self.mutate(
+                overflow_name_of(source.where, aside) if aside else source.where, decide
+            )
+
+        unshared = {
+            (candidate.where, candidate.record.manifest[0]): candidate
+            for candidate in sources
+            if candidate.record.manifest and not candidate.record.shared
+        }
+        if "names-untold" in self._broken:
+            return
+        await each(unshared.values(), mark_shared, at_once=SHARED_AT_ONCE)
+
+    async def own_blobs(self, stored_object: StoredObject) -> None:
+
+        def decide(current: Stored) -> NewRecord | None:
+            newest, now = _version_with_same_manifest(current, stored_object.record)
+            if now is None or not now.borrowed:
+                return None
+            return _with_flags(current, newest, now, borrowed=False)
+
+        if stored_object.record.borrowed:
+            await self.mutate(stored_object.where, decide)
+
+
+def register_of(handle: Handle, where: ObjectName) -> Register:
+    """Return the register that stores an object's record."""
+    return Register(handle.range_id(where.space), where.name.encode(), handle.record.stage)
+
+
+def note_missing_overflow(name: str, missed: str) -> str:
+    """Return the name of a missing overflow record, or raise Corrupt on a repeat.
+
+    `missed` is the name that was missing in the previous attempt. A reader that has reloaded the
+    version should never need the same missing record again.
+    """
+    if name == missed:
+        raise Corrupt("VersionIncomplete", f"a part of a version's record is missing: {name!r}")
+    return name
+
+
+def overflow_name_of(where: ObjectName, name: str) -> ObjectName:
+    """Return the name of the overflow record that holds a version's long fields."""
+    return where._replace(name=name, space=VERSIONS)
+
+
+def versioning_of(handle: Handle, where: ObjectName) -> str:
+    """Return the versioning state for `where`. Only the OBJECTS space has versions."""
+    return handle.record.attributes.get(versions.ATTRIBUTE, "") if where.space == OBJECTS else ""
+
+
+def _version_with_same_manifest(
+    current: Stored, record: ObjectRecord
+) -> tuple[ObjectRecord | None, ObjectRecord | None]:
+    """Return the full record and its newest version with the manifest of `record`."""
+    newest = stored_record(current)
+    for version in versions.history(newest):
+        if version.manifest == record.manifest:
+            return newest, version
+    return newest, None
+
+
+def _with_flags(
+    current: Stored, newest: ObjectRecord | None, version: ObjectRecord, **change: bool
+) -> NewRecord:
+    """Return the register entry with `change` applied to one version."""
+    assert newest is not None
+    new = versions.changed(
+        newest,
+        lambda candidate: versions.alone(candidate) == version,
+        lambda candidate: msgspec.structs.replace(candidate, **change),
+    )
+    assert new is not None
+    return names.object_entry(new, current.inline)
+
+
+def no_object(where: ObjectName) -> NotFound:
+    """Return the error for a missing object."""
+    return NotFound("NoSuchObject", f"there is no object {where.name!r}")

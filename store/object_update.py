@@ -1,0 +1,133 @@
+"""Metadata updates of an object version, subject to its object lock."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from core.env import Env
+from core.errors import NotFound
+from store import names, object_lock, versions
+from store.contract import (
+    Change,
+)
+from store.decision import (
+    TimeNeeded,
+    VersionAside,
+    is_over,
+    no_version,
+    stored_record,
+)
+from store.object_records import (
+    ObjectRecords,
+    no_object,
+    note_missing_overflow,
+    overflow_name_of,
+)
+from store.record import (
+    ObjectName,
+    ObjectRecord,
+    StoredObject,
+)
+from store.register_types import NewRecord, Stored
+
+
+async def update_metadata(
+    env: Env,
+    records: ObjectRecords,
+    where: ObjectName,
+    container: Mapping[str, str],
+    change: Change,
+    *,
+    touch: bool,
+    version_id: bytes | None,
+    bypass_lock: bool,
+    unless_locked: bool,
+) -> StoredObject:
+    """Apply `change` to one version, as `Store.update_object` describes.
+
+    `container` holds the attributes of the object's container.
+    """
+    now_us = env.wall_us()
+    certain_us: int | None = None
+    fetched: dict[str, ObjectRecord] = {}
+    result: list[tuple[ObjectRecord, bytes]] = []
+
+    def changed(old: ObjectRecord) -> ObjectRecord:
+        rest = None
+        if old.aside:
+            if old.aside not in fetched:
+                raise VersionAside(old.aside)
+            rest = fetched[old.aside]
+            old = versions.merge_overflow(old, rest)
+        draft = change(old)
+        if unless_locked:
+            _check_unlocked(old, now_us, certain_us)
+        object_lock.check_self_contained(container, old.attributes, draft.attributes)
+        object_lock.check_change(old.attributes, draft.attributes, now_us, bypass=bypass_lock)
+        if object_lock.UNTIL in old.attributes and object_lock.lock_attributes(
+            old.attributes
+        ) != object_lock.lock_attributes(draft.attributes):
+            if certain_us is None:
+                raise TimeNeeded
+            object_lock.check_change(
+                old.attributes, draft.attributes, certain_us, bypass=bypass_lock
+            )
+        new = msgspec.structs.replace(
+            old,
+            modified_us=max(now_us, old.modified_us + 1) if touch else old.modified_us,
+            content_type=draft.content_type,
+            attributes=draft.attributes,
+            expires_s=draft.expires_s,
+            expires_in=(where.account, where.container) if draft.expires_s else None,
+            etag=draft.etag or old.etag,
+            size=old.size if draft.size is None else draft.size,
+            parts=draft.parts or old.parts,
+        )
+        result.append((new, b""))
+        return new if rest is None else versions.with_aside(new, rest)
+
+    def decide(current: Stored) -> NewRecord:
+        newest = stored_record(current)
+        if version_id is None:
+            if newest is None or is_over(newest, env.wall_us()):
+                raise no_object(where)
+            record: ObjectRecord | None = changed(newest)
+        else:
+            record = None
+            if newest is not None:
+                record = versions.changed(
+                    newest, lambda version: version.version_id == version_id, changed
+                )
+        if record is None:
+            raise no_version()
+        if newest is not None and result[-1][0].version_id == newest.version_id:
+            result[-1] = record, current.inline
+        return names.object_entry(record, current.inline)
+
+    missed = ""
+    while True:
+        try:
+            outcome = await records.mutate(where, decide, needs_inline=True)
+        except TimeNeeded:
+            certain_us = await records.lock_time_us()
+            continue
+        except VersionAside as aside:
+            try:
+                overflow = await records.get_object(overflow_name_of(where, aside.name))
+                fetched[aside.name] = overflow.record
+            except NotFound:  # The version has since been deleted or become the newest.
+                missed = note_missing_overflow(aside.name, missed)
+            continue
+        record, inline = result[-1]
+        return StoredObject(where, record, inline, outcome.ballot)
+
+
+def _check_unlocked(version: ObjectRecord, now_us: int, certain_us: int | None) -> None:
+    """Raise Refused("ObjectLocked") for a locked version, or TimeNeeded to confirm the clock."""
+    object_lock.check_removal(version.attributes, now_us, bypass=False)
+    if object_lock.UNTIL in version.attributes:
+        if certain_us is None:
+            raise TimeNeeded
+        object_lock.check_removal(version.attributes, certain_us, bypass=False)
