@@ -1,10 +1,13 @@
-"""Record drafts for encrypted bodies, with entity tags that hide the MD5 where required."""
+"""Record contents for encrypted bodies: drafts, entity tags and the layout of parts."""
 
 from __future__ import annotations
 
 import msgspec
 
 from core.env import Env
+from core.errors import Corrupt
+from proxy.encryption import envelope
+from proxy.encryption.chunks import SALT_BYTES, Body
 from proxy.encryption.envelope import (
     EncryptionEnvelope,
     Method,
@@ -13,7 +16,10 @@ from store.record import (
     BodyDigest,
     Draft,
     ObjectRecord,
+    PartMark,
 )
+
+NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 
 
 def encrypted_draft(
@@ -68,3 +74,24 @@ def copy_draft(
         tag = f"{env.random_bytes(16).hex()}-{len(parts)}"
         return draft._replace(etag=tag, parts=parts)
     return draft
+
+
+def view_independent_fields(record: ObjectRecord) -> tuple[object, ...]:
+    """Return the record fields that are equal in every view.
+
+    They include the envelope, which is unique to each body.
+    """
+    sensitive = envelope.sensitive_attributes(record.attributes)
+    visible = {name: value for name, value in record.attributes.items() if name not in sensitive}
+    return record.modified_us, record.content_type, record.expires_s, visible
+
+
+def part_body(record: ObjectRecord, mark: PartMark) -> Body:
+    """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
+    salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
+    if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
+        raise Corrupt(
+            "BadPart",
+            f"part {mark.number} of an upload does not match the part uploaded with that number",
+        )
+    return Body(salt, record.size)

@@ -16,17 +16,21 @@ from functools import partial
 import msgspec
 
 from core.env import Buffer, Env
-from core.errors import Corrupt, Refused
+from core.errors import Refused
 from proxy.encryption import chunks, envelope
 from proxy.encryption.bucket_default import BucketEncryption, default_of
 from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
-    SALT_BYTES,
-    Body,
     layout_of,
 )
 from proxy.encryption.decryption import decrypt_all, decrypt_range, with_ciphertext_size
-from proxy.encryption.drafts import copy_draft, encrypted_draft
+from proxy.encryption.drafts import (
+    NUMBER_BYTES,
+    copy_draft,
+    encrypted_draft,
+    part_body,
+    view_independent_fields,
+)
 from proxy.encryption.encrypting_stream import EncryptingStream
 from proxy.encryption.envelope import (
     AES256,
@@ -48,12 +52,10 @@ from store.record import (
     Draft,
     ObjectName,
     ObjectRecord,
-    PartMark,
     StoredObject,
 )
 
 RESERVED = "."  # Prefix of the internal accounts, which hold system records without bodies.
-NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 
 
 class EncryptedStore:
@@ -511,7 +513,7 @@ class EncryptedStore:
         version_id = None if source.record.versions is None else source.record.version_id
         # The plaintext view differs from the stored record, so read the record again.
         now = await self._store.get_object(source.where, version_id=version_id)
-        if _described(now.record) != _described(source.record):
+        if view_independent_fields(now.record) != view_independent_fields(source.record):
             raise source_changed()
         return now
 
@@ -566,7 +568,7 @@ class EncryptedStore:
         """
         part_objects = [part for part, _, _ in pieces]
         marked = zip(part_objects, draft.parts, strict=True)
-        layout = layout_of([_part_body(part.record, mark) for part, mark in marked])
+        layout = layout_of([part_body(part.record, mark) for part, mark in marked])
         secret = await self._wrapper.unwrap_secret(where, of)
         attributes_of = self._wrapper.attribute_encoder(
             await self._wrapper.master_keys(of.method), where, of.method, secret, layout
@@ -581,27 +583,6 @@ class EncryptedStore:
         for piece_object, start, length in pieces:
             async for data in self.read(piece_object, start, length):
                 yield data
-
-
-def _described(record: ObjectRecord) -> tuple[object, ...]:
-    """Return the record fields that are equal in every view.
-
-    They include the envelope, which is unique to each body.
-    """
-    sensitive = envelope.sensitive_attributes(record.attributes)
-    visible = {name: value for name, value in record.attributes.items() if name not in sensitive}
-    return record.modified_us, record.content_type, record.expires_s, visible
-
-
-def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
-    """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
-    salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
-    if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
-        raise Corrupt(
-            "BadPart",
-            f"part {mark.number} of an upload does not match the part uploaded with that number",
-        )
-    return Body(salt, record.size)
 
 
 async def _once(data: bytes) -> AsyncIterator[bytes]:
