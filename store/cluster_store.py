@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequenc
 from typing import Any
 
 from core.env import Buffer
-from core.errors import NotFound, Refused, RingstackError
+from core.errors import Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX, MANIFEST_ENTRIES_MAX
 from objectd import wire
 from ring.policy import Policy
@@ -34,21 +34,15 @@ from store.contract import (
 from store.decision import (
     Decision,
     Deletion,
-    Expiry,
-    InlineBody,
     NothingRemoved,
     Pruning,
     Removal,
-    VersioningNeeded,
-    existing_object,
 )
-from store.deletion_clock import CertainTime
 from store.object_records import (
     ObjectRecords,
     no_object,
     overflow_name_of,
     register_of,
-    versioning_of,
 )
 from store.object_update import update_metadata
 from store.policy_transition import Move
@@ -73,7 +67,7 @@ from store.record import (
     StoredObject,
     VersionSummary,
 )
-from store.register_types import Mutated, NewRecord, Register, Stored, same
+from store.register_types import Mutated, NewRecord, Register, same
 from store.registers import Registers
 from store.version_listing import VersionListing
 
@@ -93,7 +87,6 @@ class ClusterStore:
         self._env = cluster.env
         self._broken = broken
         self.registers = Registers(cluster, broken=broken)
-        self.time = CertainTime(cluster.env, self.registers)
         self._ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
@@ -111,10 +104,10 @@ class ClusterStore:
             self._containers,
             self.blobs,
             self.reaper,
-            time=self.time,
             long_version_bytes=long_version_bytes,
             broken=broken,
         )
+        self.time = self.records.time
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object
         self.own_blobs = self.records.own_blobs
@@ -240,7 +233,7 @@ class ClusterStore:
     ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
         if check is not None:
-            await self._check_early(where, check)
+            await self.records.check_early(where, check)
         handle = await self._containers.cached(where.account, where.container)
         lies_in = self._policy(handle, policy)
         writer = BodyWriter(
@@ -282,30 +275,10 @@ class ClusterStore:
     ) -> Coroutine[Any, Any, StoredObject]:
         if series and draft.etag is not None and len(body) <= INLINE_BYTES_MAX:
             decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
-            sent = self._send_next(where, decision, series, stored)
+            sent = self.records.send_next(where, decision, series, stored)
             if sent is not None:
                 return sent
         return self._put_bytes(where, body, draft, check, series)
-
-    def _send_next(
-        self, where: ObjectName, decision: Decision, series: str, stored: Callable[[], None] | None
-    ) -> Coroutine[Any, Any, StoredObject] | None:
-        """Start writing the next small object of a series.
-
-        Return None if a lookup or another write must be awaited first.
-        """
-        handle = self._containers.known(where.account, where.container)
-        if handle is None or versioning_of(handle, where):
-            return None
-        register = register_of(handle, where)
-        sent = self.registers.send_next(register, decision, series.encode(), stored)
-        if sent is None:
-            return None
-
-        async def settle() -> StoredObject:
-            return self.records.finish_commit(where, decision, await self.registers.settle(sent))
-
-        return settle()
 
     async def _put_bytes(
         self, where: ObjectName, body: bytes, draft: Draft, check: Check | None, series: str
@@ -326,15 +299,6 @@ class ClusterStore:
         except Refused:
             await writer.abandon()
             raise
-
-    async def _check_early(self, where: ObjectName, check: Check) -> None:
-        """Run `check` before the body is read. The binding check happens at the commit."""
-
-        async def use(handle: Handle) -> Stored:
-            return await self.registers.read(register_of(handle, where), inline=False)
-
-        stored = await self._containers.at_stage(where.account, where.container, use)
-        check(existing_object(stored, self._env))
 
     async def update_object(
         self,
@@ -476,37 +440,8 @@ class ClusterStore:
         return decide.deleted
 
     async def expire(self, register: Register, now_us: int) -> tuple[Mutated, ObjectRecord | None]:
-        """Delete an expired object; return the outcome and the delete marker, if any.
-
-        Raises:
-            PreconditionFailed: The object has not expired (NotExpired).
-            Stale: The range was fenced at a later stage.
-        """
-        decide = Expiry(self._env, now_us, register.stage)
-        while True:
-            try:
-                outcome = await self.registers.mutate(register, decide, needs_inline=True)
-            # If the blob turns out to be unneeded, the sweep removes it.
-            except InlineBody as old:
-                policy = self._policies[0]
-                written = await self.blobs.write(policy, register.range_id, old.inline)
-                decide.moved[old.inline] = written
-                continue
-            except VersioningNeeded as needed:
-                decide.container_versioning = await self._versioning_at(needed, register.stage)
-                continue
-            return outcome, decide.made
-
-    async def _versioning_at(self, needed: VersioningNeeded, stage: int) -> str:
-        """Return a container's versioning state as of `stage` or later; "" if it was deleted."""
-        handle = self._containers.known(needed.account, needed.container)
-        # Enabling versioning raises the stage, so a record from an earlier stage may be outdated.
-        if handle is None or handle.record.stage < stage:
-            try:
-                handle = await self._containers.read(needed.account, needed.container)
-            except NotFound:
-                return ""
-        return handle.record.attributes.get(versions.ATTRIBUTE, "")
+        """Delete an expired object, as `ObjectRecords.expire` describes."""
+        return await self.records.expire(register, now_us, self._policies[0])
 
     # -- Copies -----------------------------------------------------------------------------------
 

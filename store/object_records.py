@@ -7,21 +7,25 @@ or its long fields to an overflow record. `ObjectRecords` does that work and ret
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any
 
 import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
+from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
 from store.cluster import Cluster
 from store.concurrent import each
 from store.containers import Containers, Handle
 from store.contract import (
+    Check,
     Deleted,
 )
 from store.decision import (
     Decision,
+    Expiry,
     InlineBody,
     LongVersion,
     Pruning,
@@ -29,6 +33,8 @@ from store.decision import (
     Succession,
     TimeNeeded,
     VersionAside,
+    VersioningNeeded,
+    existing_object,
     is_over,
     living,
     no_version,
@@ -64,7 +70,6 @@ class ObjectRecords:
         blobs: Blobs,
         reaper: Reaper,
         *,
-        time: CertainTime,
         long_version_bytes: int,
         broken: frozenset[str],
     ) -> None:
@@ -73,7 +78,7 @@ class ObjectRecords:
         self._containers = containers
         self._blobs = blobs
         self._reaper = reaper
-        self._time = time
+        self.time = CertainTime(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
         self._broken = broken
@@ -145,7 +150,7 @@ class ObjectRecords:
                 decide.under(versioning, handle.record.attributes, self._long_version_bytes)
                 decide.location = where.account, where.container
                 if object_lock.BUCKET in handle.record.attributes:
-                    decide.begun_us = await self._time.least_us()
+                    decide.begun_us = await self.time.least_us()
             return await self._registers.mutate(
                 register_of(handle, where),
                 decide,
@@ -218,7 +223,7 @@ class ObjectRecords:
         """Return the time used to judge retention expiry, or raise Unavailable."""
         if "locks-by-own-clock" in self._broken:
             return self._env.wall_us()
-        return await self._time.now_us()
+        return await self.time.now_us()
 
     async def _write_overflow(
         self, where: ObjectName, decide: Succession, record: ObjectRecord
@@ -295,6 +300,71 @@ class ObjectRecords:
         self._blobs.drop(
             [(extent.blob, extent.policy) for extent in extents if extent.blob not in referenced]
         )
+
+    def send_next(
+        self, where: ObjectName, decision: Decision, series: str, stored: Callable[[], None] | None
+    ) -> Coroutine[Any, Any, StoredObject] | None:
+        """Start writing the next small object of a series.
+
+        Return None if a lookup or another write must be awaited first.
+        """
+        handle = self._containers.known(where.account, where.container)
+        if handle is None or versioning_of(handle, where):
+            return None
+        register = register_of(handle, where)
+        sent = self._registers.send_next(register, decision, series.encode(), stored)
+        if sent is None:
+            return None
+
+        async def settle() -> StoredObject:
+            return self.finish_commit(where, decision, await self._registers.settle(sent))
+
+        return settle()
+
+    async def check_early(self, where: ObjectName, check: Check) -> None:
+        """Run `check` before the body is read. The binding check happens at the commit."""
+
+        async def use(handle: Handle) -> Stored:
+            return await self._registers.read(register_of(handle, where), inline=False)
+
+        stored = await self._containers.at_stage(where.account, where.container, use)
+        check(existing_object(stored, self._env))
+
+    async def expire(
+        self, register: Register, now_us: int, policy: Policy
+    ) -> tuple[Mutated, ObjectRecord | None]:
+        """Delete an expired object; return the outcome and the delete marker, if any.
+
+        An inline body that is kept as an older version is written to blobs in `policy`.
+
+        Raises:
+            PreconditionFailed: The object has not expired (NotExpired).
+            Stale: The range was fenced at a later stage.
+        """
+        decide = Expiry(self._env, now_us, register.stage)
+        while True:
+            try:
+                outcome = await self._registers.mutate(register, decide, needs_inline=True)
+            # If the blob turns out to be unneeded, the sweep removes it.
+            except InlineBody as old:
+                written = await self._blobs.write(policy, register.range_id, old.inline)
+                decide.moved[old.inline] = written
+                continue
+            except VersioningNeeded as needed:
+                decide.container_versioning = await self._versioning_at(needed, register.stage)
+                continue
+            return outcome, decide.made
+
+    async def _versioning_at(self, needed: VersioningNeeded, stage: int) -> str:
+        """Return a container's versioning state as of `stage` or later; "" if it was deleted."""
+        handle = self._containers.known(needed.account, needed.container)
+        # Enabling versioning raises the stage, so a record from an earlier stage may be outdated.
+        if handle is None or handle.record.stage < stage:
+            try:
+                handle = await self._containers.read(needed.account, needed.container)
+            except NotFound:
+                return ""
+        return handle.record.attributes.get(versions.ATTRIBUTE, "")
 
     # -- Blob ownership ----------------------------------------------------------------------------
 

@@ -33,7 +33,7 @@ from store.record import (
 from store.register_types import NewRecord, Stored
 
 
-async def update_metadata(
+async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_object`
     env: Env,
     records: ObjectRecords,
     where: ObjectName,

@@ -59,7 +59,7 @@ class PausingStore:
 
 
 class Mutating:
-    """Holder for a store's internal `_mutate` method, so that it can be paused."""
+    """Holder for a store's `records.mutate` method, so that it can be paused."""
 
     def __init__(self, mutate: Any) -> None:
         self._mutate = mutate
@@ -161,8 +161,8 @@ def test_late_completion_does_not_recreate_the_object(verb: str) -> None:
         store = cloud.store_of(1)
         hung = PausingStore(store, verb, space=OBJECTS if verb == "_mutate" else "")
         if verb == "_mutate":
-            hung.store = Mutating(store._mutate)  # type: ignore[assignment]
-            store._mutate = hung._mutate  # type: ignore[method-assign]
+            hung.store = Mutating(store.records.mutate)  # type: ignore[assignment]
+            store.records.mutate = hung._mutate  # type: ignore[method-assign]
         late = asyncio.create_task(upload.complete(store if verb == "_mutate" else hung))
         await hung.there.wait()
         await upload.complete(cloud.store)
