@@ -173,7 +173,7 @@ class RegisterCalls:
         def on_written(error: OSError | None) -> None:
             retry() if error is None else failed()
 
-        if message.generation > device.generation.pending_stage:
+        if message.generation > device.generation.coming:
             device.generation.raise_to(message.generation, on_written)
             return False
         stage = stage_of(message.ballot)
