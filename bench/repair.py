@@ -123,7 +123,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
         done = await run_repair_pass(cluster, store, Throttle(1e15), {0})
         seconds = time.perf_counter() - began
         assert done.complete
-        assert not done.put_off
+        assert not done.postponed
         target = cluster.targets[0]
         frame = await target.link.ask(wire.STATUS, 0, b"")
         [status] = wire.decode_status(frame.body)

@@ -67,13 +67,13 @@ class RingFiles:
         return self._store.throttle().paused
 
     @property
-    def turning_back(self) -> bool:
+    def aborting(self) -> bool:
         """True if the ring change was aborted and is being reverted."""
         goal = self._store.goal()
         return goal is not None and goal.back
 
     @property
-    def wanted(self) -> set[int] | None:
+    def goal_devices(self) -> set[int] | None:
         """The IDs of the devices with weight in the target ring, or None without a target."""
         goal = self._store.goal()
         if goal is None:

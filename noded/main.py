@@ -52,7 +52,7 @@ async def serve(data: Path) -> None:
     release_removed_devices(installation, cluster.epoch)
 
     def new_epoch(epoch: Epoch) -> None:
-        agent.hurry()
+        agent.request_pass()
         release_removed_devices(installation, epoch)
 
     cluster.on_epoch = new_epoch
@@ -61,7 +61,7 @@ async def serve(data: Path) -> None:
         store,
         day_us=config.lifecycle_day_s * SECOND_US,
         classes=storage_class.checked(config.storage_classes, store.policies),
-        take=agent.pace.take,
+        take=agent.pace.acquire,
     )
     metrics_port = await daemon.serve_metrics(
         Metrics(
@@ -81,7 +81,7 @@ async def serve(data: Path) -> None:
         asyncio.create_task(sweep.run_forever(cluster, config.node)),
         asyncio.create_task(scrape_forever(env, installation)),
         asyncio.create_task(
-            expiration.run_for_ever(
+            expiration.run_forever(
                 # Only one node needs to run expiration.
                 lambda: cluster.epoch.devices[0].node == config.node,
                 store.time.now_us,
@@ -94,7 +94,7 @@ async def serve(data: Path) -> None:
         conductor = Conductor(cluster, store.registers, RingFiles(env, rings), agent.pace)
         tasks.append(asyncio.create_task(conduct(conductor)))
     if trust is not None:
-        server = NodeServer(env, installation, trust, agent.hurry)
+        server = NodeServer(env, installation, trust, agent.request_pass)
         await server.listen()
         spread = Gossip(
             env, installation, trust, cluster.install, lambda nodes: welcome(rings, nodes)
@@ -119,7 +119,7 @@ def welcome(rings: RingStore, nodes: set[str]) -> bool:
     This takes effect on the primary node. Return False if the call should be retried.
     """
     try:
-        if rings.has_draft() and rings.take_back(nodes):
+        if rings.has_draft() and rings.restore_returned(nodes):
             log.warning("devices of nodes declared lost have returned: see `ringstack ring plan`")
     except RingstackError as error:
         log.warning("failed to stage the returned devices: %s", error.message)

@@ -325,7 +325,7 @@ def remove(
             assert epoch is not None
             nodes = {name, *(device.node for device in draft.lost)}
             gone = {device.id for device in epoch.devices if device.node in nodes}
-            store.go_on_without(
+            store.declare_lost(
                 gone, ", ".join(sorted(nodes)), doubtful=doubtful, accept_loss=accept_loss
             )
         store.write_draft(draft)

@@ -32,15 +32,15 @@ log = logging.getLogger("ringstack.objectd")
 T = TypeVar("T")
 
 DIRECTORY = "quarantine"
-KEPT_MAX = 64  # Records kept for inspection. The oldest are deleted first.
-KEPT_FREE_BYTES = 256 * MIB  # No records are quarantined below this amount of free space.
+QUARANTINED_MAX = 64  # Records kept for inspection. The oldest are deleted first.
+QUARANTINE_FREE_BYTES_MIN = 256 * MIB  # No records are quarantined below this amount of free space.
 # Read errors allowed while a device is open. More indicate a failing disk, not a few bad sectors.
 READS_FAILED_MAX = 64
-GONE = frozenset(  # Read errors that mean the device or its file system is gone.
+DEVICE_LOST_ERRNOS = frozenset(  # Read errors that mean the device or its file system is gone.
     {errno.ENODEV, errno.ENXIO, errno.ESTALE, errno.EUCLEAN, errno.EBADMSG, errno.ESHUTDOWN}
 )
 # Maximum number of items queued for repair. The tallies reveal any further damage.
-TOLD_MAX = 10_000
+QUEUED_MAX = 10_000
 
 
 class Damage:
@@ -51,11 +51,11 @@ class Damage:
         self._tasks: set[asyncio.Task[None]] = set()
         self.pieces: dict[bytes, maintenance_wire.LostPiece] = {}  # By blob ID and fragment.
         self.registers: dict[bytes, maintenance_wire.LostRegister] = {}  # By index key.
-        self.found = 0  # Corrupt items found since the process started.
+        self.detected_count = 0  # Corrupt items found since the process started.
         # Segments whose record boundaries cannot all be determined.
         self.broken_segments: set[int] = set()
         # Postponed broken segments, with their live bytes and the time of the next attempt.
-        self.put_off: dict[int, tuple[int, float]] = {}
+        self.postponed: dict[int, tuple[int, float]] = {}
         self.scrubbed = 0.0  # Fraction of the log that the current scrub round has covered.
         self.scrub_rounds = 0
         self.begin_scrub: Callable[[float | None], None] | None = None
@@ -69,13 +69,13 @@ class Damage:
         log.error(
             "%s: blob %s (%d) failed verification, segment %d byte %d",
             *(self._device.identity.name, blob.hex(), fragment),
-            *(row.place.segment, row.place.offset),
+            *(row.position.segment, row.position.offset),
         )
-        self.found += 1
+        self.detected_count += 1
         self._device.mark_bad(key, row)
-        if len(self.pieces) < TOLD_MAX:
+        if len(self.pieces) < QUEUED_MAX:
             self.pieces[key] = maintenance_wire.LostPiece(blob, fragment, row.policy, row.total)
-        task = asyncio.get_running_loop().create_task(self._keep(row.place))
+        task = asyncio.get_running_loop().create_task(self._quarantine(row.position))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -90,9 +90,9 @@ class Damage:
             return
         log.error(
             "%s: a register failed verification, segment %d byte %d",
-            *(self._device.identity.name, row.place.segment, row.place.offset),
+            *(self._device.identity.name, row.position.segment, row.position.offset),
         )
-        self.found += 1
+        self.detected_count += 1
         bad = row._replace(flags=row.flags | rows.DAMAGED, summary=b"", meta=b"")
         bad = bad._replace(summary_bytes=0, meta_bytes=0, inline_bytes=row.total_body_bytes)
         self._device.index.put(key, rows.pack_register(bad))
@@ -101,15 +101,15 @@ class Damage:
 
     def record(self, scanned: Scanned) -> None:
         """Handle a corrupt log record by marking its piece or register, if it is still live."""
-        key, position = scanned.key, scanned.place
+        key, position = scanned.key, scanned.position
         if scanned.header.kind == records.BLOB:
             piece = self._device.blob(key[: wire.BLOB_ID_BYTES], key[-1])
-            if piece is not None and piece.place == position:
+            if piece is not None and piece.position == position:
                 self.piece(key, piece)
         elif scanned.header.kind == records.REGISTER:
             range_id, name = key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :]
             row = self._device.register(range_id, name)
-            if row is not None and row.place == position:
+            if row is not None and row.position == position:
                 self.register(range_id, name, row)
         elif scanned.header.kind != records.GROUP:
             # Rewrite the segment before more of it is lost.
@@ -117,7 +117,7 @@ class Damage:
 
     def queue_register_repair(self, range_id: bytes, name: bytes) -> None:
         """Queue a register that is marked as damaged for repair."""
-        if len(self.registers) < TOLD_MAX:
+        if len(self.registers) < QUEUED_MAX:
             key = rows.register_key(range_id, name)
             self.registers[key] = maintenance_wire.LostRegister(range_id, name)
 
@@ -138,22 +138,22 @@ class Damage:
             self._reads_failed += 1
             if self._reads_failed <= READS_FAILED_MAX:
                 return True
-        elif error.errno not in GONE:
+        elif error.errno not in DEVICE_LOST_ERRNOS:
             # Errors such as running out of memory indicate nothing about the disk.
             return False
         if self._device.log.failed is None:
             self._device.log.failed = error
         return False
 
-    def told(self, limit: int) -> maintenance_wire.Damages:
+    def report(self, limit: int) -> maintenance_wire.Damages:
         """Return unrepaired damage, starting with the least recently reported items."""
         return maintenance_wire.Damages(
             _rotated(self.pieces, limit), _rotated(self.registers, limit)
         )
 
-    async def _keep(self, position: LogPosition) -> None:
+    async def _quarantine(self, position: LogPosition) -> None:
         device, disk = self._device, self._device.disk
-        if disk.free_bytes() < KEPT_FREE_BYTES:
+        if disk.free_bytes() < QUARANTINE_FREE_BYTES_MIN:
             return
         try:
             raw = await device.log.read(position.segment, position.offset, position.length)
@@ -167,7 +167,7 @@ class Damage:
         disk = self._device.disk
         disk.make_directory(DIRECTORY)
         existing = [name for name in disk.list_directory(DIRECTORY) if name.endswith(".record")]
-        for name in existing[: max(0, len(existing) + 1 - KEPT_MAX)]:
+        for name in existing[: max(0, len(existing) + 1 - QUARANTINED_MAX)]:
             disk.remove(f"{DIRECTORY}/{name}")
         disk.write_file(f"{DIRECTORY}/{position.segment:08d}-{position.offset:010d}.record", raw)
 

@@ -31,14 +31,14 @@ from objectd.generation import Generation
 from objectd.identity import DeviceIdentity
 from objectd.index import rows
 from objectd.index.blob_row import apply_blob, apply_drop
-from objectd.index.interface import BAD_ROW, LOST_LOG, MADE_AGAIN, Index
+from objectd.index.interface import BAD_ROW, LOST_LOG, REBUILD_CODES, Index
 from objectd.index.register_row import apply_register
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.hints import Hinted, hint_path, read_hint
 from objectd.log.record import BlobHead, LogPosition, RegisterHead
-from objectd.log.segment_list import lost_places
-from objectd.log.segment_scanner import Scanned, read_beside
+from objectd.log.segment_list import missing_regions
+from objectd.log.segment_scanner import Scanned, read_sidecar
 from objectd.reclaim import Reclaim
 from objectd.rpc.in_flight import while_counted
 from objectd.state import load_state, read_state, save_ring, save_state
@@ -57,8 +57,8 @@ LOW_BYTES = 4 * FULL_RESERVE_BYTES
 # Deleted data is also reclaimed promptly when free space is below the live bytes divided by this.
 LOW_SHARE = 20
 # The index is not committed with less free space than this.
-INDEX_ROOM_BYTES = 16 * limits.MIB
-CHECK_ROOM_BYTES = 2 * limits.MIB  # Bytes written between two checks of the free space.
+INDEX_FREE_BYTES_MIN = 16 * limits.MIB
+SPACE_CHECK_BYTES = 2 * limits.MIB  # Bytes written between two checks of the free space.
 COMMIT_RECORDS = 2048
 
 
@@ -68,7 +68,7 @@ class Device(IndexedLog):
     def __init__(self, env: Env, disk: Disk, index: Index, identity: DeviceIdentity) -> None:
         self.state = load_state(disk, env.random_bytes)
         # Whether the state was persisted, which a full disk can prevent.
-        self.counted = read_state(disk) == self.state
+        self.state_persisted = read_state(disk) == self.state
         super().__init__(env, disk, index, identity, self.state.log_key)
         self.log.on_failure = self._distrust_index
         self.lost: list[LogPosition] = []  # Regions of the log whose contents are lost.
@@ -76,18 +76,18 @@ class Device(IndexedLog):
         self._committed = (0, 0)
         self._free_bytes = disk.free_bytes()
         self._written_since_check = 0
-        self.aside_bytes = 0  # Reserved space that other users of the disk cannot take.
+        self.reserved_bytes = 0  # Reserved space that other users of the disk cannot take.
         self.recovered_records = 0
         self._stored_ceiling_us = 0
         self._recovering = False
         # The index no longer follows the log, and only a restart repairs it.
         self._broken = False
         # The index lacks a record that may already have been acknowledged.
-        self.behind = False
+        self.index_incomplete = False
         self.damage = Damage(self)
         self.release: Callable[[], None] | None = None
         # Background coroutine that runs while the device is open.
-        self.note: Callable[[], Coroutine[None, None, None]] | None = None
+        self.background_task: Callable[[], Coroutine[None, None, None]] | None = None
         self.generation = Generation(self)
         self.reclaim = Reclaim(self, self.generation, self.damage)
         self.acceptor = Acceptor(self.state.doubt)
@@ -95,7 +95,7 @@ class Device(IndexedLog):
             self._recover(cut=True)
             self.list_segments()
         except Exception as error:
-            if isinstance(error, Corrupt) and error.code in MADE_AGAIN:
+            if isinstance(error, Corrupt) and error.code in REBUILD_CODES:
                 index.distrust()  # The next start rebuilds the index.
             # Avoid leaking files, because opening is retried for as long as the process runs.
             self.log.close()
@@ -111,7 +111,7 @@ class Device(IndexedLog):
         if epoch.number > self.state.epoch:
             self.log.require_directory()
             save_ring(self.disk, epoch)
-            self._keep(epoch=epoch.number)
+            self._update_state(epoch=epoch.number)
 
     def begin_doubt(self, promised_us: int = 0) -> None:
         """Mark the device as possibly missing registers.
@@ -131,7 +131,7 @@ class Device(IndexedLog):
             "%s: some registers may be missing; resynchronising from other devices",
             self.identity.name,
         )
-        self._keep(doubt=doubt)
+        self._update_state(doubt=doubt)
         self.acceptor = Acceptor(doubt)
 
     async def end_doubt(self) -> None:
@@ -141,10 +141,10 @@ class Device(IndexedLog):
         error = await done
         if error is not None:
             raise error
-        await self.env.offload(lambda: self._keep(doubt=0))
+        await self.env.offload(lambda: self._update_state(doubt=0))
         log.warning("%s is back in service", self.identity.name)
 
-    def _keep(self, **change: int) -> None:
+    def _update_state(self, **change: int) -> None:
         """Persist a change to the device state, or raise OSError.
 
         The write is retried if another thread changed the state concurrently, so that neither
@@ -175,17 +175,17 @@ class Device(IndexedLog):
         self.lost.clear()
         segment, offset = self._load()
         if cut:
-            self._miss_segments(segment, offset)
+            self._detect_lost_segments(segment, offset)
             self.log.recover_tail(offset if segment == self.log.active else 0)
         sizes = self.log.sizes
         for number in sizes:
             if number < segment:
                 continue
-            for scanned, front in self._logged(number, offset if number == segment else 0):
+            for scanned, front in self._segment_records(number, offset if number == segment else 0):
                 self.replay(scanned, front)
         if any(live for number, live in self._segment_live.items() if number not in sizes):
             # The index may instead predate a compaction, but the two cases cannot be distinguished.
-            self._begin_again()
+            self._require_rebuild()
         for position in self.lost:
             log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *position)
         if self.lost:
@@ -194,7 +194,7 @@ class Device(IndexedLog):
         if cut:
             self.commit_index()
 
-    def _miss_segments(self, segment: int, offset: int) -> None:
+    def _detect_lost_segments(self, segment: int, offset: int) -> None:
         """Record missing or truncated segments as lost.
 
         `segment` and `offset` give the index's position in the log.
@@ -203,12 +203,12 @@ class Device(IndexedLog):
             Corrupt: The index still refers to lost records.
         """
         sizes = self.log.sizes
-        self.lost += lost_places(self.disk, sizes)
+        self.lost += missing_regions(self.disk, sizes)
         is_short = segment > self.log.active or offset > sizes.get(segment, offset)
         if (self.lost or is_short) and not self.rebuilding:
-            self._begin_again()
+            self._require_rebuild()
 
-    def _begin_again(self) -> NoReturn:
+    def _require_rebuild(self) -> NoReturn:
         """Set the doubt mark and raise Corrupt, so that the next start rebuilds the index."""
         self.begin_doubt()
         raise Corrupt(LOST_LOG, "some of the log is missing; the index will be rebuilt")
@@ -222,7 +222,7 @@ class Device(IndexedLog):
         # Earlier releases did not write this row.
         if self.index.get(LOG_KEY) not in {None, self._log_row()}:
             raise Corrupt(BAD_ROW, "the index belongs to another log; it will be rebuilt")
-        self._ranges.forget()
+        self._ranges.invalidate()
         self._segments_dirty.clear()
         self._segment_live = {
             int.from_bytes(key[1:], "big"): rows.unpack_number(value)
@@ -246,10 +246,10 @@ class Device(IndexedLog):
     def _log_row(self) -> bytes:
         return rows.pack_number(xxhash.xxh3_64_intdigest(self.state.log_key))
 
-    def _logged(self, number: int, offset: int) -> Iterator[Hinted]:
+    def _segment_records(self, number: int, offset: int) -> Iterator[Hinted]:
         """Yield the records of a segment, from its hint file if that is usable."""
         if not offset and number != self.log.active:
-            data = read_beside(self.disk, hint_path(number))
+            data = read_sidecar(self.disk, hint_path(number))
             hinted = read_hint(data, number, self.log.segment_bytes(number))
             if hinted is not None:
                 yield from hinted
@@ -263,17 +263,17 @@ class Device(IndexedLog):
         body = front or b""
         if front is None and scanned.header.kind == records.REGISTER:
             size = scanned.header.body_bytes
-            at = scanned.place.offset + scanned.place.length - size
-            body = self.log.read_record(LogPosition(scanned.place.segment, at, size))
+            at = scanned.position.offset + scanned.position.length - size
+            body = self.log.read_record(LogPosition(scanned.position.segment, at, size))
             if not scanned.intact or not records.body_matches(scanned.header, scanned.head, body):
-                log.error("%s: a register in segment %d is damaged", *self._names(scanned))
+                log.error("%s: a register in segment %d is damaged", *self._log_arguments(scanned))
                 body = b""
-        self._applied = (scanned.place.segment, scanned.place.offset)
+        self._applied = (scanned.position.segment, scanned.position.offset)
         self.apply(scanned, body)
         self._applied = None
 
-    def _names(self, scanned: Scanned) -> tuple[str, int]:
-        return self.identity.name, scanned.place.segment
+    def _log_arguments(self, scanned: Scanned) -> tuple[str, int]:
+        return self.identity.name, scanned.position.segment
 
     # -- Applying records to the index ------------------------------------------------------------
 
@@ -327,11 +327,11 @@ class Device(IndexedLog):
         Do nothing if free space is too low, because the log holds the data and a later commit will
         cover it. If the commit fails anyway, the rolled-back records are replayed from the log.
         """
-        if self._recovering or self._broken or self.disk.free_bytes() < INDEX_ROOM_BYTES:
+        if self._recovering or self._broken or self.disk.free_bytes() < INDEX_FREE_BYTES_MIN:
             return
         try:
-            self.generation.tidy()
-            self.write_accounts()
+            self.generation.purge()
+            self.write_counters()
             self.index.commit()
             self._uncommitted = 0
             self._committed = self._applied_position()
@@ -341,7 +341,7 @@ class Device(IndexedLog):
             log.warning("%s: the index could not be committed: %s", self.identity.name, error)
             self._recover_or_stop()
 
-    def write_accounts(self) -> None:
+    def write_counters(self) -> None:
         """Write the current statistics, counters and log position to the index."""
         self.flush_stats()
         for number in sorted(self._segments_dirty):
@@ -389,7 +389,7 @@ class Device(IndexedLog):
         """
         return self._applied if self._applied is not None else self.log.synced
 
-    def unseen(self, position: LogPosition) -> bool:
+    def is_uncommitted(self, position: LogPosition) -> bool:
         """Return True if the committed index does not yet include a record.
 
         A restart replays such a record and may depend on it.
@@ -411,14 +411,14 @@ class Device(IndexedLog):
     def has_space_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
         """Return False if writing `byte_count` bytes would use the reserved `kept_bytes`."""
         self._written_since_check += byte_count
-        if self._written_since_check > CHECK_ROOM_BYTES or self._available_bytes <= kept_bytes:
+        if self._written_since_check > SPACE_CHECK_BYTES or self._available_bytes <= kept_bytes:
             self._free_bytes = self.disk.free_bytes()
             self._written_since_check = byte_count
         return self._available_bytes > kept_bytes
 
     @property
     def _available_bytes(self) -> int:
-        return self._free_bytes + self.aside_bytes - self._written_since_check
+        return self._free_bytes + self.reserved_bytes - self._written_since_check
 
     def write(
         self,
@@ -454,23 +454,23 @@ class Device(IndexedLog):
         """
         if self._broken:
             return self.log.failed
-        self._applied = (scanned.place.segment, scanned.place.offset)
+        self._applied = (scanned.position.segment, scanned.position.offset)
         try:
             self.apply(scanned, body)
         except Corrupt as error:
-            self.behind = True
+            self.index_incomplete = True
             self.index_is_bad(error)
             return self.log.failed
         except Exception:
             log.exception("%s: a record could not be indexed", self.identity.name)
-            self.behind = True
+            self.index_incomplete = True
             self._stop()
             return self.log.failed
         finally:
             self._applied = None
         return None
 
-    def write_again(
+    def rewrite(
         self,
         scanned: Scanned,
         raw: bytes,
@@ -484,7 +484,7 @@ class Device(IndexedLog):
                 done(result)
             else:
                 front = body if scanned.header.kind == records.REGISTER else b""
-                done(self._apply_written(scanned._replace(place=result), front))
+                done(self._apply_written(scanned._replace(position=result), front))
 
         self.log.append(raw, (), appended)
 

@@ -30,7 +30,7 @@ STATE_KEY = rows.META_TABLE + b"generation"
 _STATE = struct.Struct(">IQQ?")
 # Replaced records kept per pass. A pass that exceeds this cannot finish.
 REPLACED_MAX = 200_000
-TIDIED_MAX = 5_000  # Rows of old passes deleted per commit.
+PURGED_MAX = 5_000  # Rows of old passes deleted per commit.
 
 
 class ReferenceRow(NamedTuple):
@@ -43,33 +43,34 @@ class ReferenceRow(NamedTuple):
 class Generation:
     """The sweep generation of one device.
 
-    `number` is the value in the index, and `coming` includes raises that are still being written.
+    `number` is the value in the index, and `effective` includes raises that are still being
+    written.
     """
 
     def __init__(self, device: IndexedLog) -> None:
         self._device = device
         self._touching: Counter[bytes] = Counter()
         self.number = 0
-        self.coming = 0
-        self._rising = 0  # Number of generation records being written.
-        self.begun_us = 0
+        self.effective = 0
+        self._pending_raises = 0  # Number of generation records being written.
+        self.started_us = 0
         # True if the table of replaced records is complete since the generation rose.
-        self.whole = False
+        self.complete = False
         self._replaced = 0
         # Segments that hold replaced records whose meta is only in the log.
-        self.kept_segments: set[int] = set()
+        self.pinned_segments: set[int] = set()
 
     def load(self) -> None:
         """Load the generation state from the index."""
         value = self._device.index.get(STATE_KEY)
         state = (0, 0, 0, False) if value is None else _STATE.unpack(rows.without_sum(value))
-        self.number, self.begun_us, self._replaced, self.whole = state
-        self.coming = max(self.coming, self.number)
-        self.kept_segments.clear()
-        if self.whole:
+        self.number, self.started_us, self._replaced, self.complete = state
+        self.effective = max(self.effective, self.number)
+        self.pinned_segments.clear()
+        if self.complete:
             for _, row in self.replaced(b""):
                 assert row is not None
-                self._keep(row)
+                self._pin_segment(row)
 
     # -- Log records ------------------------------------------------------------------------------
 
@@ -82,11 +83,11 @@ class Generation:
         number = int.from_bytes(scanned.head, "big")
         if number <= self.number:
             return
-        self.number, self.begun_us = number, scanned.header.wall_us
-        self.coming = max(self.coming, number)
-        self.whole = not self._device.rebuilding
+        self.number, self.started_us = number, scanned.header.wall_us
+        self.effective = max(self.effective, number)
+        self.complete = not self._device.rebuilding
         self._replaced = 0
-        self.kept_segments.clear()
+        self.pinned_segments.clear()
         self._store()
 
     def apply_touch(self, scanned: Scanned) -> None:
@@ -100,7 +101,7 @@ class Generation:
 
     def replacing(self, old: RegisterRow) -> None:
         """Save a replaced or deleted record for the current pass, if it references blobs."""
-        if not (self.whole and old.flags & wire.NAMES):
+        if not (self.complete and old.flags & wire.HAS_BLOBS):
             return
         if self._replaced == REPLACED_MAX:
             self.end(self.number)
@@ -108,15 +109,15 @@ class Generation:
         key = _replaced_key(self.number, self._replaced)
         self._device.index.put(key, rows.pack_register(old))
         self._replaced += 1
-        self._keep(old)
+        self._pin_segment(old)
         self._store()
 
-    def _keep(self, row: RegisterRow) -> None:
+    def _pin_segment(self, row: RegisterRow) -> None:
         if not row.meta and row.meta_bytes:
-            self.kept_segments.add(row.place.segment)
+            self.pinned_segments.add(row.position.segment)
 
     def _store(self) -> None:
-        state = _STATE.pack(self.number, self.begun_us, self._replaced, self.whole)
+        state = _STATE.pack(self.number, self.started_us, self._replaced, self.complete)
         self._device.index.put(STATE_KEY, rows.with_sum(state))
 
     # -- Sweep passes -----------------------------------------------------------------------------
@@ -126,42 +127,46 @@ class Generation:
 
         It applies immediately, and is reverted if the write fails.
         """
-        self.coming = max(self.coming, number)
-        self._rising += 1
+        self.effective = max(self.effective, number)
+        self._pending_raises += 1
 
         def written(error: OSError | None) -> None:
-            self._rising -= 1
-            if error is not None and not self._rising:
+            self._pending_raises -= 1
+            if error is not None and not self._pending_raises:
                 # Otherwise, records that reference blobs would be rejected until the next pass.
-                self.coming = self.number
+                self.effective = self.number
             done(error)
 
         self._device.write(records.GENERATION, b"", number.to_bytes(4, "big"), (), written)
 
     def end(self, number: int) -> None:
         """End the pass of generation `number`, whether or not it completed."""
-        if number == self.number and self.whole:
-            self.whole = False
-            self.kept_segments.clear()
+        if number == self.number and self.complete:
+            self.complete = False
+            self.pinned_segments.clear()
             self._store()
 
-    def tidy(self) -> None:
+    def purge(self) -> None:
         """Delete a batch of replaced-record rows from passes that have ended."""
-        end = _replaced_key(self.number, 0) if self.whole else rows.after_table(rows.REPLACED_TABLE)
+        end = (
+            _replaced_key(self.number, 0)
+            if self.complete
+            else rows.after_table(rows.REPLACED_TABLE)
+        )
         index = self._device.index
         old = []
         for key, _ in index.scan(rows.REPLACED_TABLE, end):
             old.append(key)
-            if len(old) == TIDIED_MAX:
+            if len(old) == PURGED_MAX:
                 break
         for key in old:
             index.delete(key)
 
-    def held(self, after: bytes) -> Iterator[ReferenceRow]:
+    def current(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the current registers in key order, starting after `after`."""
         start = rows.REGISTER_TABLE + after + (b"\0" if after else b"")
         for key, value in self._device.index.scan(start, rows.after_table(rows.REGISTER_TABLE)):
-            names = rows.peek_flags(value) & wire.NAMES
+            names = rows.peek_flags(value) & wire.HAS_BLOBS
             yield ReferenceRow(key[1:], rows.unpack_register(value) if names else None)
 
     def replaced(self, after: bytes) -> Iterator[ReferenceRow]:
@@ -179,11 +184,11 @@ class Generation:
         REFUSED means that its basis was read before the generation rose and must be read again.
         LATE means that its blobs may already have been swept.
         """
-        if not call.flags & wire.NAMES or not self.coming:
+        if not call.flags & wire.HAS_BLOBS or not self.effective:
             return None
-        if call.basis < self.coming:
+        if call.basis < self.effective:
             return wire.REFUSED
-        return wire.LATE if call.stamp < self.coming - 1 else None
+        return wire.LATE if call.stamp < self.effective - 1 else None
 
     def touch(self, blobs: Sequence[bytes], stamps: list[int | None], done: Done) -> None:
         """Stamp blobs durably with the current generation.

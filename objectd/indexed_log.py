@@ -104,7 +104,7 @@ class IndexedLog(ABC):
             row = self.register(key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :])
         elif scanned.header.kind == records.BLOB:
             row = self.blob(key[:-1], key[-1])
-        return row is not None and row.place == scanned.place
+        return row is not None and row.position == scanned.position
 
     def pieces(self, blob: bytes) -> list[tuple[bytes, BlobRow]]:
         """Return the index keys and rows of all stored fragments of a blob."""
@@ -144,7 +144,7 @@ class IndexedLog(ABC):
 
     def ranges(self) -> list[bytes]:
         """Return the IDs of all ranges on this device."""
-        return self._ranges.known()
+        return self._ranges.range_ids()
 
     def flush_stats(self) -> None:
         """Write changed statistics and their tallies to the index, so that scans are complete."""
@@ -165,7 +165,7 @@ class IndexedLog(ABC):
                 if row.flags & (wire.LIVE | wire.HIDDEN):
                     size = (size + sign * row.size) % rows.SIZES
         top = stats.top if new is None or new.ballot < stats.top else new.ballot
-        stored_count = stats.held + (old is None) - (new is None)
+        stored_count = stats.stored_count + (old is None) - (new is None)
         row_now = StatsRow(
             count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
         )

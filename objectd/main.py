@@ -46,7 +46,7 @@ log = logging.getLogger("ringstack.objectd")
 COMMIT_S = 1.0
 LOCK_WAIT_S = 15.0  # A stopping process may still be writing its last group.
 LOCK_TRY_S = 0.05
-OPEN_AGAIN_S = (2.0, 5.0, 10.0, 30.0)
+OPEN_RETRY_S = (2.0, 5.0, 10.0, 30.0)
 FOLLOW_S = 1.0
 
 
@@ -184,7 +184,7 @@ async def open_device(
     except BaseException:
         device.close(clean=False)
         raise
-    device.note = note.run
+    device.background_task = note.run
     device.release = partial(release_device, note, lock)
     return device
 
@@ -198,7 +198,7 @@ def release_device(note: RollbackMarker, lock: int) -> None:
     os.close(lock)
 
 
-class Opening:
+class DeviceOpener:
     """Opener of this process's devices, which retries each until it succeeds.
 
     Opened devices are appended to `opened` and passed to `on_open`. Devices that have left the ring
@@ -216,7 +216,7 @@ class Opening:
         self._installation = installation
         self._config = installation.config()
         self._on_open = on_open
-        self._on_left = on_left
+        self._on_removed = on_left
         self.opened: list[Device] = []
 
     async def first(
@@ -236,25 +236,25 @@ class Opening:
             waited_s += FOLLOW_S
             try:
                 newest = max(store.numbers(), default=0)
-                again_s = OPEN_AGAIN_S[min(attempt, len(OPEN_AGAIN_S) - 1)]
+                again_s = OPEN_RETRY_S[min(attempt, len(OPEN_RETRY_S) - 1)]
                 if newest == number and waited_s < again_s:
                     continue
                 attempt = 0 if newest != number else attempt + 1
                 number, waited_s = newest, 0.0
                 epoch = store.current()
                 if epoch is not None:
-                    await self.take_up(epoch, name)
+                    await self.apply_ring(epoch, name)
             # For example, the process has run out of file descriptors.
             except OSError as error:
                 log.error("the ring cannot be read now: %s", error)
 
-    async def take_up(self, epoch: Epoch, name: str) -> None:
+    async def apply_ring(self, epoch: Epoch, name: str) -> None:
         """Open the devices that a ring assigns to this process and release the others."""
         assigned = served_by(epoch.devices, self._config.node, name)
         ids = {device.id for device in assigned}
         for device in list(self.opened):
             if device.identity.device not in ids and device.state.epoch <= epoch.number:
-                self._on_left(device)
+                self._on_removed(device)
         have = {device.identity.device for device in self.opened}
         await self.first(
             [ring_device for ring_device in assigned if ring_device.id not in have], epoch.settings
@@ -275,7 +275,9 @@ class Opening:
             if not usage_marker.exists():
                 check_device_path(installation, path)
             # Each device gets its own threads, so that a blocked disk does not starve the others.
-            opened = await open_device(RealEnv(), path, identity, usage_marker, alone=self._alone)
+            opened = await open_device(
+                RealEnv(), path, identity, usage_marker, alone=self._has_single_device
+            )
         except RingstackError as error:
             log.error("device %s is not served: %s", device.name, error.message)
             return False
@@ -289,7 +291,7 @@ class Opening:
         self._on_open(opened)
         return True
 
-    def _alone(self) -> bool:
+    def _has_single_device(self) -> bool:
         return len(self.opened) < 2
 
     async def usable(self, device: Device) -> bool:
@@ -328,7 +330,7 @@ def probe(path: Path, identity: DeviceIdentity) -> None:
     write_durably(path / "probe", b"1")
 
 
-async def commit_often(devices: list[Device]) -> None:
+async def commit_periodically(devices: list[Device]) -> None:
     """Periodically commit the indexes, so that a restart has little to replay.
 
     When a device is idle, close the last group of its log.
@@ -368,7 +370,7 @@ async def serve(data: Path, name: str) -> None:
     def leave(device: Device) -> None:
         care.leave(device)
 
-    opening = Opening(env, installation, begin, leave)
+    opening = DeviceOpener(env, installation, begin, leave)
     care = DeviceMaintenance(server, opening.opened, opening.usable)
     assigned = served_by(epoch.devices, config.node, name)
     await opening.first(assigned, epoch.settings)
@@ -380,7 +382,7 @@ async def serve(data: Path, name: str) -> None:
     port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
     tasks = [
         asyncio.create_task(opening.follow(name)),
-        asyncio.create_task(commit_often(opening.opened)),
+        asyncio.create_task(commit_periodically(opening.opened)),
         asyncio.create_task(compact.run_forever(opening.opened)),
     ]
     if trust is not None:
@@ -407,7 +409,7 @@ def gauges(server: ObjectServer) -> dict[str, float]:
         result[f"{prefix}_registers"] = status.register_count
         result[f"{prefix}_writable"] = float(status.writable)
         result[f"{prefix}_damaged"] = status.damaged
-        result[f"{prefix}_damage_found"] = device.damage.found
+        result[f"{prefix}_damage_found"] = device.damage.detected_count
         result[f"{prefix}_scrubbed_ratio"] = status.scrubbed
         result[f"{prefix}_scrub_rounds"] = status.scrub_rounds
     for operation, count in server.calls.items():

@@ -20,14 +20,14 @@ After = Annotated[bytes, msgspec.Meta(max_length=17)]
 class Floor(msgspec.Struct, array_like=True, frozen=True):
     """Request to durably stop promising and accepting at or below `floor` in a range.
 
-    `known` is a floor that every replica has had. A replica without it was restored from an older
-    copy and enters the doubt state.
+    `common_floor` is a floor that every replica has had. A replica without it was restored from an
+    older copy and enters the doubt state.
     """
 
     range_id: Id
     config: Word
     floor: Id
-    known: bytes = b""
+    common_floor: bytes = b""
 
 
 class TombstonesCall(msgspec.Struct, array_like=True, frozen=True):
@@ -142,7 +142,7 @@ class PiecesRow(msgspec.Struct, array_like=True, frozen=True):
         return piece_partition(self.policy, self.partition, self.fragment)
 
 
-class RangesOfRow(msgspec.Struct, array_like=True, frozen=True):
+class RangeTallyRow(msgspec.Struct, array_like=True, frozen=True):
     """Tally of a device's index ranges in one partition.
 
     `digest` combines their IDs, digests and stages.
@@ -168,12 +168,12 @@ class HaveCall(msgspec.Struct, array_like=True, frozen=True):
 class GenerationState(msgspec.Struct, array_like=True, frozen=True):
     """A device's sweep generation and its start time (µs, by the device's clock).
 
-    `whole` is True if the device can still list its contents as of that time.
+    `complete` is True if the device can still list its contents as of that time.
     """
 
     number: int
-    begun_us: int
-    whole: bool
+    started_us: int
+    complete: bool
 
 
 class SweepCall(msgspec.Struct, array_like=True, frozen=True):
@@ -182,7 +182,7 @@ class SweepCall(msgspec.Struct, array_like=True, frozen=True):
     number: Annotated[int, msgspec.Meta(ge=1, le=0xFFFFFFFF)]
 
 
-class NamingCall(msgspec.Struct, array_like=True, frozen=True):
+class ReferencesCall(msgspec.Struct, array_like=True, frozen=True):
     """Request for the records that referenced blobs when the generation was raised.
 
     With `replaced`, list the records that have been replaced since then. Number 0 lists the current
@@ -194,7 +194,7 @@ class NamingCall(msgspec.Struct, array_like=True, frozen=True):
     after: bytes
 
 
-class NamingRow(msgspec.Struct, array_like=True, frozen=True):
+class ReferencingRecord(msgspec.Struct, array_like=True, frozen=True):
     """A record that references blobs. The name is empty if the record was replaced."""
 
     range_id: bytes
@@ -203,10 +203,10 @@ class NamingRow(msgspec.Struct, array_like=True, frozen=True):
     meta: bytes
 
 
-class Naming(msgspec.Struct, array_like=True, frozen=True):
+class ReferencesPage(msgspec.Struct, array_like=True, frozen=True):
     """A page of rows in key order. `after` is empty on the last page."""
 
-    rows: list[NamingRow]
+    rows: list[ReferencingRecord]
     after: bytes
 
 
@@ -251,7 +251,7 @@ class Damages(msgspec.Struct, array_like=True, frozen=True):
     registers: list[LostRegister]
 
 
-class ForgetRanges(msgspec.Struct, array_like=True, frozen=True):
+class DropRanges(msgspec.Struct, array_like=True, frozen=True):
     """Request to delete a partition's ranges from a device.
 
     It applies only if the device is not a replica in ring `epoch` or later.
@@ -284,8 +284,8 @@ decode_tombstones = msgspec.msgpack.Decoder(Tombstones).decode
 decode_rows = msgspec.msgpack.Decoder(RowsCall).decode
 decode_generation = msgspec.msgpack.Decoder(GenerationState).decode
 decode_sweep = msgspec.msgpack.Decoder(SweepCall).decode
-decode_naming_call = msgspec.msgpack.Decoder(NamingCall).decode
-decode_naming = msgspec.msgpack.Decoder(Naming).decode
+decode_references_call = msgspec.msgpack.Decoder(ReferencesCall).decode
+decode_references = msgspec.msgpack.Decoder(ReferencesPage).decode
 decode_count = msgspec.msgpack.Decoder(int).decode
 decode_ranges_call = msgspec.msgpack.Decoder(RangesCall).decode
 decode_ranges = msgspec.msgpack.Decoder(list[RangeRow]).decode
@@ -293,7 +293,7 @@ decode_blobs_call = msgspec.msgpack.Decoder(BlobsCall).decode
 decode_blobs = msgspec.msgpack.Decoder(list[BlobRow]).decode
 decode_partitions_call = msgspec.msgpack.Decoder(PartitionsCall).decode
 decode_pieces = msgspec.msgpack.Decoder(list[PiecesRow]).decode
-decode_ranges_of = msgspec.msgpack.Decoder(list[RangesOfRow]).decode
+decode_range_tallies = msgspec.msgpack.Decoder(list[RangeTallyRow]).decode
 decode_have_call = msgspec.msgpack.Decoder(HaveCall).decode
 decode_have = msgspec.msgpack.Decoder(list[bool]).decode
 decode_drop_pieces = msgspec.msgpack.Decoder(DropPieces).decode
@@ -301,4 +301,4 @@ decode_scrub_call = msgspec.msgpack.Decoder(ScrubCall).decode
 decode_damages_call = msgspec.msgpack.Decoder(DamagesCall).decode
 decode_damages = msgspec.msgpack.Decoder(Damages).decode
 decode_relearned = msgspec.msgpack.Decoder(Relearned).decode
-decode_forget_ranges = msgspec.msgpack.Decoder(ForgetRanges).decode
+decode_drop_ranges = msgspec.msgpack.Decoder(DropRanges).decode

@@ -14,7 +14,7 @@ from ring.epoch import Epoch
 
 CACHED_MAX = 100_000
 
-Keep = Callable[[Epoch], None]
+PersistEpoch = Callable[[Epoch], None]
 
 
 class Placement:
@@ -24,9 +24,9 @@ class Placement:
     epoch number that may be used.
     """
 
-    def __init__(self, epoch: Epoch, keep: Keep, *, least: int = 0) -> None:
+    def __init__(self, epoch: Epoch, keep: PersistEpoch, *, least: int = 0) -> None:
         self.epoch = epoch
-        self._keep = keep
+        self._persist = keep
         self._least = least
         self._since: dict[bytes, int] = {}
 
@@ -34,7 +34,7 @@ class Placement:
         """Store and activate a newer epoch. Return False if it is not newer."""
         if epoch.number <= self.epoch.number:
             return False
-        self._keep(epoch)
+        self._persist(epoch)
         self.epoch = epoch
         self._since.clear()
         return True

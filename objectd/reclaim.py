@@ -37,7 +37,7 @@ class Reclaim:
         self._device = device
         self._generation = generation
         self._damage = damage
-        self._coming: dict[bytes, bytes] = {}
+        self._pending_floors: dict[bytes, bytes] = {}
         self._forgetting: Counter[bytes] = Counter()  # Keyed by range ID plus name.
 
     # -- Applying log records ---------------------------------------------------------------------
@@ -65,10 +65,10 @@ class Reclaim:
         is not enough.
         """
         range_id = scanned.key[: wire.RANGE_BYTES]
-        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.place
+        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.position
         for name, ballot in records.decode_forget_head(scanned.head).rows:
             row = self._device.register(range_id, name)
-            if row is not None and row.ballot <= ballot and row.place < limit:
+            if row is not None and row.ballot <= ballot and row.position < limit:
                 self._remove(range_id, name, row)
 
     def _remove(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
@@ -80,7 +80,7 @@ class Reclaim:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))
         self._generation.replacing(row)
         device.register_count -= 1
-        device.account_segment(row.place, -1)
+        device.account_segment(row.position, -1)
         device.count_register(range_id, name, row, None)
         self._damage.register_replaced(key)
 
@@ -89,16 +89,16 @@ class Reclaim:
     def floor(self, range_id: bytes) -> bytes:
         """Return the floor that applies to calls, including one still being written."""
         stored = self._device.stats(range_id).floor
-        coming = self._coming.get(range_id)
+        coming = self._pending_floors.get(range_id)
         return stored if coming is None else max(stored, coming)
 
     def write_floor(self, range_id: bytes, floor: bytes, done: Done) -> None:
         """Write a floor durably. It takes effect immediately."""
-        self._coming[range_id] = max(floor, self._coming.get(range_id, ZERO))
+        self._pending_floors[range_id] = max(floor, self._pending_floors.get(range_id, ZERO))
 
         def written(error: OSError | None) -> None:
-            if self._coming.get(range_id) == floor:
-                del self._coming[range_id]
+            if self._pending_floors.get(range_id) == floor:
+                del self._pending_floors[range_id]
             done(error)
 
         self._device.write(records.FLOOR, range_id, floor, (), written)
@@ -147,7 +147,7 @@ class Reclaim:
         tombstone_flags = []
         for name, ballot in names:
             row = self._device.register(range_id, name)
-            gone = row is not None and row.ballot == ballot and row.flags & wire.GONE
+            gone = row is not None and row.ballot == ballot and row.flags & wire.TOMBSTONE
             tombstone_flags.append(bool(gone))
         return tombstone_flags
 
@@ -165,6 +165,6 @@ class Reclaim:
             if looked == SCANNED_MAX:
                 return maintenance_wire.Tombstones(page, last)
             last = key[len(base) :]
-            if rows.peek_flags(value) & wire.GONE and rows.peek_ballot(value) <= message.upto:
+            if rows.peek_flags(value) & wire.TOMBSTONE and rows.peek_ballot(value) <= message.upto:
                 page.append((rows.peek_name(value) or last, rows.peek_ballot(value)))
         return maintenance_wire.Tombstones(page, b"")

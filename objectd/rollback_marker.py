@@ -26,12 +26,12 @@ from objectd.device import Device
 
 log = logging.getLogger("ringstack.objectd")
 
-NOTED_S = 10.0
+UPDATE_INTERVAL_S = 10.0
 # After a minute, the data that the process opened has evidently not crashed it.
-LASTED_TURNS = 6
+STABLE_AFTER_UPDATES = 6
 
 
-class Noted(msgspec.Struct, frozen=True):
+class MarkerValues(msgspec.Struct, frozen=True):
     """A device's synced log position and promised clock ceiling (µs).
 
     `disk` distinguishes the disk from others that had the same device number. It is 0 if unknown.
@@ -43,13 +43,13 @@ class Noted(msgspec.Struct, frozen=True):
     disk: int = 0
 
 
-def noted_of(device: Device) -> Noted:
+def marker_values(device: Device) -> MarkerValues:
     """Return the current marker values of an open device."""
-    disk = xxhash.xxh3_64_intdigest(device.state.log_key) if device.counted else 0
-    return Noted(*device.log.synced, device.acceptor.ceiling_us, disk)
+    disk = xxhash.xxh3_64_intdigest(device.state.log_key) if device.state_persisted else 0
+    return MarkerValues(*device.log.synced, device.acceptor.ceiling_us, disk)
 
 
-def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
+def doubt_older_copy(device: Device, opened: int, noted: MarkerValues) -> None:
     """Make a newly opened device relearn its state if it is behind its markers.
 
     `opened` is the recorded number of times that the device was opened. An opening that the device
@@ -58,12 +58,12 @@ def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
     Raises:
         OSError: The device's state cannot be written.
     """
-    now = noted_of(device)
+    now = marker_values(device)
     if noted.disk and now.disk and noted.disk != now.disk:
         log.error("the disk of device %s has changed", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
         return
-    opened_since = device.counted and opened >= device.state.opened
+    opened_since = device.state_persisted and opened >= device.state.opened
     if opened_since or (noted.segment, noted.offset) > device.log.synced:
         log.error("device %s has been rolled back to an older copy", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
@@ -98,22 +98,22 @@ class RollbackMarker:
 
     def store(self) -> None:
         """Record how far the log is synced. Raise OSError if the write fails."""
-        self._keep(noted_of(self._device))
+        self._persist(marker_values(self._device))
 
-    def _keep(self, noted: Noted) -> None:
-        if self._device.counted:
+    def _persist(self, noted: MarkerValues) -> None:
+        if self._device.state_persisted:
             self._write(self._opened, b"%d" % self._device.state.opened)
         self._write(self._synced, with_sum(msgspec.json.encode(noted)))
 
     async def run(self) -> None:
         """Update the markers periodically while the device is open."""
         for turn in itertools.count():
-            await asyncio.sleep(NOTED_S)
-            now = noted_of(self._device)
+            await asyncio.sleep(UPDATE_INTERVAL_S)
+            now = marker_values(self._device)
             try:
-                if turn == LASTED_TURNS:
-                    self._device.index.lasted()
-                await self._device.env.offload(partial(self._keep, now))
+                if turn == STABLE_AFTER_UPDATES:
+                    self._device.index.mark_stable()
+                await self._device.env.offload(partial(self._persist, now))
             except OSError as error:
                 log.warning(
                     "%s: failed to update the rollback marker: %s",
@@ -126,11 +126,11 @@ class RollbackMarker:
             return int(self._opened.read_text())
         return 0
 
-    def _read(self) -> Noted:
+    def _read(self) -> MarkerValues:
         with contextlib.suppress(OSError, Corrupt, msgspec.MsgspecError):
             data = without_sum(self._synced.read_bytes().rstrip(), self._synced.name)
-            return msgspec.json.decode(data, type=Noted)
-        return Noted()
+            return msgspec.json.decode(data, type=MarkerValues)
+        return MarkerValues()
 
     def _write(self, path: Path, data: bytes) -> None:
         """Write a marker if it changed. On a full disk, leave it for the next attempt."""

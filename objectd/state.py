@@ -16,7 +16,7 @@ from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
 from objectd.log import record as records
-from objectd.log.segment_scanner import read_beside
+from objectd.log.segment_scanner import read_sidecar
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 
@@ -50,7 +50,7 @@ def read_state(disk: Disk) -> DeviceState | None:
     Raises:
         Corrupt: The state is unreadable, or a newer release wrote the log.
     """
-    data = read_beside(disk, STATE)
+    data = read_sidecar(disk, STATE)
     if data is None:
         return None
     try:

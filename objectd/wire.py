@@ -42,8 +42,8 @@ DAMAGES = 18
 SCRUB = 19
 STATUS = 20
 RING = 21
-TELL_RING = 22
-FORGET_RANGES = 23
+PUSH_RING = 22
+DROP_RANGES = 23
 RELEARNED = 24
 FLOOR = 30
 TOMBSTONES = 31
@@ -51,12 +51,12 @@ HOLDS = 32
 RECLAIM = 33
 GENERATION = 34
 BEGIN_SWEEP = 35
-NAMING = 36
+REFERENCES = 36
 END_SWEEP = 37
 TOUCH = 38
 PREPARE_SERIES = 39
-GET_STRETCHES = 40
-PLACE_BLOB = 41
+GET_BYTE_RANGES = 40
+LOCATE_BLOB = 41
 ACCEPT_ALL = 42
 
 # Reply statuses.
@@ -73,13 +73,13 @@ BAD = 7  # The call is malformed.
 OLD_RING = 8
 LATE = 10  # The blobs that this record references are too old and may have been swept.
 NEW_RING = 9  # The caller's ring is newer than the server's. Send the ring, then retry.
-UNSEEN = 11  # The server cannot read the shared memory. Send the body in the frame.
+NO_SHARED_MEMORY = 11  # The server cannot read the shared memory. Send the body in the frame.
 
 # Record flags.
 LIVE = 1  # The record is counted and listed.
 DAMAGED = 2  # In listing rows: this replica has only the ballot.
-GONE = 4  # The record is a tombstone, which may be reclaimed later.
-NAMES = 8  # The record references blobs.
+TOMBSTONE = 4  # The record is a tombstone, which may be reclaimed later.
+HAS_BLOBS = 8  # The record references blobs.
 HIDDEN = 16  # The record has data, but is listed only if hidden names are requested.
 
 # The part of a register that a call requests.
@@ -229,8 +229,8 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
 
     - `digest_only` returns only the page digest, to confirm another replica's page.
     - `dead` includes tombstones, for merging replicas that differ. `delimiter` must then be empty.
-    - `known` is the digest of a page that the caller has. If the page is unchanged, the reply has
-      no rows.
+    - `cached_digest` is the digest of a page that the caller has. If the page is unchanged, the
+      reply has no rows.
     - `hidden` includes hidden names.
     """
 
@@ -245,11 +245,11 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
     reverse: bool
     digest_only: bool = False
     dead: bool = False
-    known: bytes = b""
+    cached_digest: bytes = b""
     hidden: bool = False
 
     @property
-    def shown(self) -> int:
+    def visible_flags(self) -> int:
         """Flag mask of which a listed name must have at least one bit."""
         return LIVE | HIDDEN if self.hidden else LIVE
 
@@ -293,8 +293,8 @@ class StatsCall(msgspec.Struct, array_like=True, frozen=True):
 class RangeStats(msgspec.Struct, array_like=True, frozen=True):
     """The count and size of a range's live registers.
 
-    `digest` (16 bytes) combines every stored (name, ballot) pair. `held` also counts tombstones. No
-    ballot at or below `floor` is promised or accepted.
+    `digest` (16 bytes) combines every stored (name, ballot) pair. `stored_count` also counts
+    tombstones. No ballot at or below `floor` is promised or accepted.
     """
 
     count: int
@@ -302,7 +302,7 @@ class RangeStats(msgspec.Struct, array_like=True, frozen=True):
     digest: bytes
     top: bytes
     stage: int = 0
-    held: int = 0
+    stored_count: int = 0
     floor: bytes = ZERO
 
 
@@ -392,14 +392,14 @@ class BlobBytes(msgspec.Struct, array_like=True, frozen=True):
     stamp: int = 0
 
 
-class GetStretches(msgspec.Struct, array_like=True, frozen=True):
+class GetByteRanges(msgspec.Struct, array_like=True, frozen=True):
     """Request to read short (blob, fragment, start, length) ranges of many blobs.
 
     The reply head lists each range's checksum, which is empty if this copy cannot supply the range.
     The body joins the ranges.
     """
 
-    wanted: list[tuple[Id, Byte, Count, Count]]
+    byte_ranges: list[tuple[Id, Byte, Count, Count]]
 
 
 class DropBlobs(msgspec.Struct, array_like=True, frozen=True):
@@ -472,10 +472,10 @@ _encoder = msgspec.msgpack.Encoder()
 encode = _encoder.encode
 decode_prepare = msgspec.msgpack.Decoder(Prepare).decode
 decode_prepare_series = msgspec.msgpack.Decoder(PrepareSeries).decode
-decode_held = msgspec.msgpack.Decoder(ReplicaState).decode
+decode_replica_state = msgspec.msgpack.Decoder(ReplicaState).decode
 decode_accept = msgspec.msgpack.Decoder(Accept).decode
 decode_accept_all = msgspec.msgpack.Decoder(AcceptAll).decode
-decode_refusal = msgspec.msgpack.Decoder(Rejection).decode
+decode_rejection = msgspec.msgpack.Decoder(Rejection).decode
 decode_read = msgspec.msgpack.Decoder(Read).decode
 decode_fence = msgspec.msgpack.Decoder(Fence).decode
 decode_touch = msgspec.msgpack.Decoder(TouchCall).decode
@@ -486,10 +486,10 @@ decode_stats = msgspec.msgpack.Decoder(list[RangeStats]).decode
 decode_expired_call = msgspec.msgpack.Decoder(ExpiredCall).decode
 decode_expired = msgspec.msgpack.Decoder(list[ExpiredRow]).decode
 decode_put_blob = msgspec.msgpack.Decoder(PutBlob).decode
-decode_place_blob = msgspec.msgpack.Decoder(LocateBlob).decode
-decode_blob_place = msgspec.msgpack.Decoder(BlobLocation).decode
+decode_locate_blob = msgspec.msgpack.Decoder(LocateBlob).decode
+decode_blob_location = msgspec.msgpack.Decoder(BlobLocation).decode
 decode_get_blob = msgspec.msgpack.Decoder(GetBlob).decode
-decode_get_stretches = msgspec.msgpack.Decoder(GetStretches).decode
+decode_get_byte_ranges = msgspec.msgpack.Decoder(GetByteRanges).decode
 decode_sums = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_blob_bytes = msgspec.msgpack.Decoder(BlobBytes).decode
 decode_drop = msgspec.msgpack.Decoder(DropBlobs).decode

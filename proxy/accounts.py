@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from core.auth.identity_wire import PrincipalName
-from proxy.access.principal import People
+from proxy.access.principal import PrincipalIds
 
 
 class Accounts(Protocol):
@@ -25,7 +25,7 @@ class Accounts(Protocol):
         """
         ...
 
-    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> PrincipalIds:
         """Resolve a policy's principal names to IDs. Raise Unavailable on failure."""
         ...
 
@@ -43,7 +43,7 @@ class Unknown:
         del account
         return ""
 
-    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> PrincipalIds:
         """Return an empty mapping, because no principal is known."""
         del principal_names
         return {}

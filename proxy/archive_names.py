@@ -20,7 +20,7 @@ EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 # On an object restored by a deletion: the archived copy that it came from.
 RESTORED = "archive:restored"
 # Prefixes of the attributes that are not copied with an object.
-OWN_PREFIXES = ("lock:", "s3:upload-", RESTORED)
+UNCOPIED_PREFIXES = ("lock:", "s3:upload-", RESTORED)
 ARCHIVE_ROWS_MAX = 4  # Number of newest archived copies that one deletion examines.
 
 
@@ -50,11 +50,11 @@ def prefix_of(name: str) -> str:
 
 
 def draft_of(record: ObjectRecord) -> Draft:
-    """Return a draft that copies an object, except for the OWN_PREFIXES attributes.
+    """Return a draft that copies an object, except for the UNCOPIED_PREFIXES attributes.
 
     The object lock is one of those.
     """
-    attributes = {k: v for k, v in record.attributes.items() if not k.startswith(OWN_PREFIXES)}
+    attributes = {k: v for k, v in record.attributes.items() if not k.startswith(UNCOPIED_PREFIXES)}
     return Draft(record.content_type, attributes, record.expires_s, parts=record.parts)
 
 

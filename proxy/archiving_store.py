@@ -84,8 +84,8 @@ class ArchivingStore:
         self.list_versions = store.list_versions
         self.get_object = store.get_object
         self.read = store.read
-        self.near = store.near
-        self.read_stretches = store.read_stretches
+        self.local_reader = store.local_reader
+        self.read_byte_ranges = store.read_byte_ranges
         self.new_request = store.new_request
         self.cancel_request = store.cancel_request
         self.own_blobs = store.own_blobs
@@ -159,7 +159,7 @@ class ArchivingStore:
         async def stream() -> AsyncIterator[bytes]:
             async for piece in body:
                 yield piece
-            replacement.expect(await self._keep(where, archive, check))
+            replacement.expect(await self._archive_current(where, archive, check))
 
         try:
             return await put(where, stream(), finish, check=replacement)
@@ -226,8 +226,8 @@ class ArchivingStore:
         for _ in range(TRIES_MAX):
             try:
                 if archive.mode == HISTORY:
-                    return await self._note_end(where, archive, check)
-                return await self._step_back(where, archive, check)
+                    return await self._delete_with_marker(where, archive, check)
+                return await self._restore_previous(where, archive, check)
             except _ReplacedError:
                 continue
         raise contended()
@@ -241,14 +241,14 @@ class ArchivingStore:
             return await write(check=check)
         for _ in range(TRIES_MAX):
             replacement = _Replacement(check)
-            replacement.expect(await self._keep(where, archive, check))
+            replacement.expect(await self._archive_current(where, archive, check))
             try:
                 return await write(check=replacement)
             except _ReplacedError:
                 continue
         raise contended()
 
-    async def _keep(
+    async def _archive_current(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
         """Copy the current object to the archive if `check` passes, and return it.
@@ -277,12 +277,12 @@ class ArchivingStore:
                     raise
         raise contended()
 
-    async def _note_end(
+    async def _delete_with_marker(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
         """Delete in history mode: archive the object and then a delete marker."""
         replacement = _Replacement(check)
-        before = await self._keep(where, archive, check)
+        before = await self._archive_current(where, archive, check)
         replacement.expect(before)
         if before is None:
             return await self._store.delete_object(where, check=replacement)
@@ -295,7 +295,7 @@ class ArchivingStore:
                 await self._store.delete_object(end)
             raise
 
-    async def _step_back(
+    async def _restore_previous(
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
         """Delete in stack mode: restore the previous version.

@@ -1,8 +1,8 @@
 """Authentication: the only module that turns credentials into callers.
 
-Both APIs use `Authenticator` for tokens, access keys and logins. `LinkGate` verifies tokens in this
-process and queries the identity service for data that a token lacks. The tests use an authenticator
-with fixed credentials.
+Both APIs use `Authenticator` for tokens, access keys and logins. `RpcAuthenticator` verifies tokens
+in this process and queries the identity service for data that a token lacks. The tests use an
+authenticator with fixed credentials.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import NamedTuple, Protocol
 from core.auth.access_rules import permits
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
-from proxy.access.principal import ACCOUNT_PREFIX, People
+from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
-from proxy.caller import PERSON, AccessKey, Holder, Identity, caller_of
+from proxy.caller import USER_HOLDER, AccessKey, Holder, Identity, caller_of
 
 SERVICE_TYPE = "object-store"
 
@@ -55,7 +55,7 @@ class Authenticator(Accounts, Protocol):
         ...
 
 
-class LinkGate:
+class RpcAuthenticator:
     """An authenticator backed by the identity service."""
 
     def __init__(self, link: IdentityLink) -> None:
@@ -80,7 +80,7 @@ class LinkGate:
         """Return the account number, which is cached because it never changes."""
         return await self._link.account_number(account.removeprefix(ACCOUNT_PREFIX))
 
-    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> People:
+    async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> PrincipalIds:
         """Resolve principal names without caching, because policies rarely change."""
         return await self._link.ids_of(principal_names) if principal_names else {}
 
@@ -93,7 +93,7 @@ class LinkGate:
         key_record = await self._link.access_key(access, token)
         if key_record is None or key_record.identity.access_limited:
             return None
-        holder = PERSON
+        holder = USER_HOLDER
         if key_record.policies is not None or key_record.account_number:
             holder = Holder(key_record.policies, key_record.role, key_record.account_number)
         return AccessKey(

@@ -61,13 +61,13 @@ class AuthorizationResult(NamedTuple):
     """An authorization result, with the inputs to repeat it on another record.
 
     `allowed` is the overall result. `by_fallback` means that a Swift ACL allows the request unless
-    `verdict` is an explicit deny. `depends_on_object` means that another record could change the
+    `decision` is an explicit deny. `depends_on_object` means that another record could change the
     decision.
     """
 
     allowed: bool
-    question: AccessRequest
-    verdict: AccessDecision
+    request: AccessRequest
+    decision: AccessDecision
     attributes: Mapping[str, str]
     by_fallback: bool = False
     depends_on_object: bool = False
@@ -75,7 +75,7 @@ class AuthorizationResult(NamedTuple):
     def allows(self, record: ObjectRecord | None) -> bool:
         """Return True if the request is allowed on `record` (None for a missing object)."""
         object_ = None if record is None else record.attributes
-        verdict = decide(self.question, self.attributes, object_)
+        verdict = decide(self.request, self.attributes, object_)
         return verdict.allowed or (self.by_fallback and not verdict.final)
 
 

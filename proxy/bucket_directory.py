@@ -19,7 +19,7 @@ from proxy.access.principal import ACCOUNT_PREFIX, project_of
 from store.contract import Check, Store
 from store.record import Draft, ObjectName, ObjectRecord, StoredObject
 
-ACCOUNT, ROOM = ".buckets", "names"
+ACCOUNT, CONTAINER = ".buckets", "names"
 OWNER = "s3:bucket-owner"
 TRIES = 5
 
@@ -125,12 +125,12 @@ class Directory:
         try:
             await self._store.put_bytes(_where(name), b"", draft, check=_still(before))
         except NotFound:
-            await self._store.create_container(ACCOUNT, ROOM, policy=None, change={})
+            await self._store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
             await self._store.put_bytes(_where(name), b"", draft, check=_still(before))
 
 
 def _where(name: str) -> ObjectName:
-    return ObjectName(ACCOUNT, ROOM, name)
+    return ObjectName(ACCOUNT, CONTAINER, name)
 
 
 def _still(before: StoredObject | None) -> Check:

@@ -28,7 +28,7 @@ class Holder(NamedTuple):
     number: str = ""
 
 
-PERSON = Holder()
+USER_HOLDER = Holder()
 
 
 class Identity(NamedTuple):
@@ -51,7 +51,7 @@ class Identity(NamedTuple):
     auditor: bool = False
     verified: Verified | None = None
     covers: Callable[[str, str], bool] | None = None
-    holder: Holder = PERSON
+    holder: Holder = USER_HOLDER
 
     @property
     def principal(self) -> Principal:
@@ -75,7 +75,7 @@ class Identity(NamedTuple):
         )
 
 
-NOBODY = Identity("", "", operator=False, reader=False)  # The anonymous caller.
+ANONYMOUS_IDENTITY = Identity("", "", operator=False, reader=False)  # The anonymous caller.
 
 
 class AccessKey(NamedTuple):
@@ -94,7 +94,7 @@ KeyOf = Callable[
 ]  # Lookup by access key and session token ("" for none).
 
 
-def caller_of(verified: Verified, holder: Holder = PERSON) -> Identity:
+def caller_of(verified: Verified, holder: Holder = USER_HOLDER) -> Identity:
     """Convert a verified identity into an object store caller."""
     roles = verified.roles
     account = ACCOUNT_PREFIX + verified.project_id if verified.project_id else ""

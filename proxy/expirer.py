@@ -27,7 +27,7 @@ log = logging.getLogger("ringstack.expirer")
 
 CHECK_S = 5.0
 BATCH_MAX = 500
-ASK_TIMEOUT_S = 5.0
+QUERY_TIMEOUT_S = 5.0
 
 
 async def run_forever(cluster: Cluster, store: ClusterStore) -> None:
@@ -57,7 +57,7 @@ async def expire_device(
     """
     head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX))
     try:
-        async with asyncio.timeout(ASK_TIMEOUT_S):
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
             frame = await target.link.ask(wire.EXPIRED, target.device, head)
     except TimeoutError:
         raise Unavailable("NoAnswer", "a device did not respond") from None
@@ -92,14 +92,14 @@ async def _expire_fenced(store: ClusterStore, row: wire.ExpiredRow, now_us: int)
 
 async def _expire(store: ClusterStore, row: wire.ExpiredRow, stage: int, now_us: int) -> bool:
     if row.range_id == DELETED_RANGE:
-        await store.purge.go_on(row.name)
+        await store.purge.resume(row.name)
         return True
 
     register = Register(row.range_id, row.name, stage)
     try:
         outcome, left = await store.expire(register, now_us)
     except PreconditionFailed:
-        return await store.purge.see_to_part(register, now_us)
+        return await store.purge.check_part(register, now_us)
     if row.range_id != RETIRED_RANGE:
         store.reaper.replaced(outcome, left)
     elif outcome.new is not None and outcome.certain:

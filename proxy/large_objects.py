@@ -162,7 +162,7 @@ class LargeObject:
         self._pieces: list[Piece] = []
         self._ends: list[int] = []  # End offset of each piece.
         self._loaded = False
-        self.found = manifest_object
+        self.manifest_object = manifest_object
         self.size = manifest_object.record.size
         self.etag = manifest_object.record.etag
         self.digest = self.etag[:MD5_CHARS]
@@ -221,13 +221,13 @@ class LargeObject:
 
     async def segments(self) -> list[Segment]:
         """Read and decode the stored manifest."""
-        body = b"".join([chunk async for chunk in self._store.read(self.found)])
+        body = b"".join([chunk async for chunk in self._store.read(self.manifest_object)])
         return decode_manifest(body)
 
     async def _load(self) -> None:
         if self._loaded:
             return
-        account = self.found.where.account
+        account = self.manifest_object.where.account
         pieces: list[Piece] = []
         for segment in await self.segments():
             start, length = segment.piece
@@ -378,7 +378,7 @@ class LinkedObject(LargeObject):
 
     def read(self, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
         """Stream bytes of the target."""
-        return self._store.read(self.found, start, length)
+        return self._store.read(self.manifest_object, start, length)
 
 
 async def open_large(

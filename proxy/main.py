@@ -28,15 +28,15 @@ from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from proxy import expirer
 from proxy.archiving_store import ArchivingStore
-from proxy.authenticator import LinkGate
+from proxy.authenticator import RpcAuthenticator
 from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import Relay
 from proxy.router import Router
 from proxy.s3 import storage_class
-from proxy.s3.app import S3Front
-from proxy.swift.app import SwiftFront
+from proxy.s3.app import S3Api
+from proxy.swift.app import SwiftApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.containers import CACHE_S
@@ -44,7 +44,7 @@ from store.contract import Store
 
 CONNECT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
 FLUSH_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
-TELL_S = 1.0  # Wait at shutdown for telemetry, which may be stopping too.
+FINAL_REPORT_TIMEOUT_S = 1.0  # Wait at shutdown for telemetry, which may be stopping too.
 # Wait for the identity service, which starts concurrently. No token is accepted without it.
 IDENTITY_S = 10.0
 KEYS_S = 50.0  # Wait for the keys, which `up` or another process may still be creating.
@@ -73,7 +73,13 @@ async def serve(data: Path, number: int) -> None:
     archiving.copies_by = encrypted
     api = ServiceLink.to_api(env, installation)
     front = create_router(
-        env, encrypted, config, LinkGate(identity), metrics, access, is_useful=cluster.reaches_most
+        env,
+        encrypted,
+        config,
+        RpcAuthenticator(identity),
+        metrics,
+        access,
+        is_useful=cluster.reaches_most,
     )
     front.relay = Relay(api)
     server = HttpServer(
@@ -93,7 +99,7 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    last = front.traffic.tell(partial(api.call, "POST", path, timeout_s=TELL_S))
+    last = front.traffic.report(partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S))
     await asyncio.gather(store.reaper.flush(FLUSH_S), last)
     access.flush()
     identity.close()
@@ -112,7 +118,7 @@ def create_router(
     env: RealEnv,
     store: Store,
     config: Config,
-    gate: LinkGate,
+    gate: RpcAuthenticator,
     metrics: Metrics,
     access: AccessLog,
     *,
@@ -123,7 +129,7 @@ def create_router(
     domains = (*config.domains, *filter(None, [public.hostname]))
     return Router(
         env,
-        S3Front(
+        S3Api(
             store,
             env,
             gate,
@@ -131,7 +137,7 @@ def create_router(
             domains=domains,
             classes=storage_class.checked(config.storage_classes, store.policies),
         ),
-        SwiftFront(store, env, gate, is_useful=is_useful),
+        SwiftApi(store, env, gate, is_useful=is_useful),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,

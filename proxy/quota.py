@@ -17,7 +17,7 @@ from store.contract import Store
 from store.record import AccountInfo, ListQuery
 
 FREE_US = 1_000_000
-REMEMBERED_MAX = 10_000
+CACHED_MAX = 10_000
 POLICY_SCAN_MAX = 10_000  # Maximum containers scanned for per-policy totals.
 EXCEEDED = "Upload exceeds quota."
 EXCEEDED_POLICY = "Upload exceeds policy quota."
@@ -39,7 +39,7 @@ class _Allowance:
 
     def __init__(self, size: int | None) -> None:
         self._size = size or 0
-        self.left: int | None = None
+        self.remaining: int | None = None
 
     def bytes(self, limit: int | None, used: int, message: str) -> None:
         """Apply a byte quota."""
@@ -48,7 +48,7 @@ class _Allowance:
         left = limit - used
         if self._size > left:
             raise QuotaExceeded(message)
-        self.left = left if self.left is None else min(left, self.left)
+        self.remaining = left if self.remaining is None else min(left, self.remaining)
 
     def count(self, limit: int | None, used: int, message: str) -> None:
         """Apply an object count quota."""
@@ -82,7 +82,7 @@ class Quotas:
         attributes = (await self._store.get_container(account, container)).attributes
         is_whole_limited = _has_quota(await self._store.account_attributes(account))
         if not is_whole_limited and not _has_quota(attributes):
-            if len(self._free) >= REMEMBERED_MAX:
+            if len(self._free) >= CACHED_MAX:
                 self._free.clear()
             self._free[key] = now_us + FREE_US
             return None
@@ -97,7 +97,7 @@ class Quotas:
         if is_whole_limited:
             account_info = await self._store.get_account(account)
             await self._check_account(account_info, inside.record.policy, waiting, room)
-        return room.left
+        return room.remaining
 
     async def _check_account(
         self, account_info: AccountInfo, policy: int, waiting: Mapping[str, int], room: _Allowance
@@ -140,7 +140,7 @@ class Quotas:
                 )
         return totals
 
-    def forget(self, account: str, container: str = "") -> None:
+    def invalidate(self, account: str, container: str = "") -> None:
         """Invalidate the cache after a metadata change.
 
         A change to an account affects all its containers.

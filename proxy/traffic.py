@@ -22,11 +22,11 @@ from proxy.access.principal import ACCOUNT_PREFIX
 log = logging.getLogger("ringstack.metering")
 
 # Request context key for the account and bucket that the S3 or Swift API resolved.
-PLACE = "place"
+BUCKET_CONTEXT_KEY = "place"
 EVERY_S = 60.0
 # Matches a project's account name.
 PROJECT = re.compile(rf"{ACCOUNT_PREFIX}[\w-]{{1,64}}", re.ASCII)
-Place = tuple[str, str]
+BucketKey = tuple[str, str]
 Send = Callable[[Report], Awaitable[Reply]]
 
 
@@ -35,12 +35,12 @@ class Traffic:
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._used: dict[Place, Used] = {}
-        self._unheard: Report | None = None
+        self._used: dict[BucketKey, Used] = {}
+        self._unacknowledged: Report | None = None
 
     def count(self, request: Request, response: Response) -> None:
         """Count a request and its response. A streamed body is counted as it is read."""
-        bucket_key = request.context.get(PLACE)
+        bucket_key = request.context.get(BUCKET_CONTEXT_KEY)
         if bucket_key is None or response.status >= 400:
             return
         used = self.of(bucket_key)
@@ -51,7 +51,7 @@ class Traffic:
         elif request.method != "HEAD":
             used.outgoing_bytes += len(response.body)
 
-    def of(self, bucket_key: Place) -> Used:
+    def of(self, bucket_key: BucketKey) -> Used:
         """Return the current counters for an (account, bucket) pair.
 
         If the bucket does not fit in the report, its traffic is counted for the project. If the
@@ -70,34 +70,34 @@ class Traffic:
                 self._used[bucket_key] = used
         return used
 
-    async def tell(self, send: Send) -> None:
+    async def report(self, send: Send) -> None:
         """Send the current counts to telemetry.
 
         An unacknowledged report is resent unchanged while counting continues.
         """
         try:
             await self._send(send)
-            if self._used and self._unheard is None:
-                self._unheard = Report(self._env.wall_us(), list(self._used.values()))
+            if self._used and self._unacknowledged is None:
+                self._unacknowledged = Report(self._env.wall_us(), list(self._used.values()))
                 self._used = {}
                 await self._send(send)
         except RingstackError as error:
             log.info("traffic report failed and will be retried: %s", error)
 
     async def _send(self, send: Send) -> None:
-        if self._unheard is None:
+        if self._unacknowledged is None:
             return
-        status = (await send(self._unheard)).status
+        status = (await send(self._unacknowledged)).status
         if status >= 300:
             log.warning("traffic report was rejected with status %d", status)
         if status < 500 and status != 429:
-            self._unheard = None
+            self._unacknowledged = None
 
     async def report_forever(self, send: Send) -> None:
         """Send a report every `EVERY_S` seconds until cancelled."""
         while True:
             await asyncio.sleep(EVERY_S)
-            await self.tell(send)
+            await self.report(send)
 
 
 class _Counted:
@@ -107,23 +107,27 @@ class _Counted:
     must close the body even if iteration never started.
     """
 
-    __slots__ = ("_asked", "_body", "_place", "_taken", "_traffic")
+    __slots__ = ("_body", "_bucket_key", "_received_bytes", "_request_body", "_traffic")
 
     def __init__(
-        self, traffic: Traffic, bucket_key: Place, request_body: Body, body: AsyncIterator[bytes]
+        self,
+        traffic: Traffic,
+        bucket_key: BucketKey,
+        request_body: Body,
+        body: AsyncIterator[bytes],
     ) -> None:
-        self._traffic, self._place, self._body = traffic, bucket_key, body
-        self._asked, self._taken = request_body, request_body.taken
+        self._traffic, self._bucket_key, self._body = traffic, bucket_key, body
+        self._request_body, self._received_bytes = request_body, request_body.taken
 
     def __aiter__(self) -> _Counted:
         return self
 
     async def __anext__(self) -> bytes:
         chunk = await anext(self._body)
-        used = self._traffic.of(self._place)
+        used = self._traffic.of(self._bucket_key)
         used.outgoing_bytes += len(chunk)
-        used.incoming_bytes += self._asked.taken - self._taken
-        self._taken = self._asked.taken
+        used.incoming_bytes += self._request_body.taken - self._received_bytes
+        self._received_bytes = self._request_body.taken
         return chunk
 
     async def aclose(self) -> None:

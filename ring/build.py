@@ -31,13 +31,13 @@ from core.errors import Refused
 from ring.device import Device, check_devices
 from ring.draft import Draft
 from ring.epoch import Epoch, Sources
-from ring.exact_rebalance import settle
+from ring.exact_rebalance import rebalance_exactly
 from ring.exchange import Exchange
 from ring.grid import Grid, Table, lay_out
-from ring.initial_placement import deal
+from ring.initial_placement import initial_table
 from ring.moves import Moves, moves_between
 from ring.policy import Policy
-from ring.seeded_random import Chance
+from ring.seeded_random import SeededRandom
 from ring.step import add_replica, take_step
 from ring.target import device_shares, partition_goal
 from ring.tree import grow
@@ -79,8 +79,8 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
     pending = 0 if draft is target_draft else draft.settings.part_count
     for width in draft.widths:
         before = None if previous is None else _table_before(draft, previous, width, devices)
-        chance = Chance(draft.settings.seed, number, width)
-        tables[width], waiting = _next_table(draft, devices, width, before=before, chance=chance)
+        rng = SeededRandom(draft.settings.seed, number, width)
+        tables[width], waiting = _next_table(draft, devices, width, before=before, rng=rng)
         pending += waiting
     if previous is None:
         return Change(_seal(draft, number, devices, tables), Moves(), pending)
@@ -126,11 +126,16 @@ def _is_described_by(draft: Draft, epoch: Epoch) -> bool:
 
 
 def _next_table(
-    draft: Draft, devices: tuple[Device, ...], width: int, *, before: Table | None, chance: Chance
+    draft: Draft,
+    devices: tuple[Device, ...],
+    width: int,
+    *,
+    before: Table | None,
+    rng: SeededRandom,
 ) -> tuple[Table, int]:
     """Return the next (width, partitions) table and its count of pending partitions."""
     if before is not None and len(before) < width:
-        return _add_replica(draft, devices, before, chance)
+        return _add_replica(draft, devices, before, rng)
     tree = grow(devices)
     shares = device_shares(
         tree, [device.weight for device in devices], width, overload=draft.settings.overload
@@ -143,23 +148,23 @@ def _next_table(
     )
     grid = lay_out(tree, partition_goal(tree, shares, part_count, counts))
     if before is None:
-        return deal(grid, part_count, width, chance), 0
-    return _rebalance(grid, before, chance)
+        return initial_table(grid, part_count, width, rng), 0
+    return _rebalance(grid, before, rng)
 
 
-def _rebalance(grid: Grid, before: Table, chance: Chance) -> tuple[Table, int]:
-    return take_step(grid, before, _goal(grid, before, chance))
+def _rebalance(grid: Grid, before: Table, rng: SeededRandom) -> tuple[Table, int]:
+    return take_step(grid, before, _goal(grid, before, rng))
 
 
-def _goal(grid: Grid, before: Table, chance: Chance) -> Table:
-    exchange = Exchange(grid, before.copy(), chance)
+def _goal(grid: Grid, before: Table, rng: SeededRandom) -> Table:
+    exchange = Exchange(grid, before.copy(), rng)
     exchange.run(again=False)
     exchange.run(again=True)
-    return settle(grid, exchange.table, exchange.moved, chance)
+    return rebalance_exactly(grid, exchange.table, exchange.moved, rng)
 
 
 def _add_replica(
-    draft: Draft, devices: tuple[Device, ...], before: Table, chance: Chance
+    draft: Draft, devices: tuple[Device, ...], before: Table, rng: SeededRandom
 ) -> tuple[Table, int]:
     """Add one replica to each partition, where a full rebalance would place it.
 
@@ -176,7 +181,7 @@ def _add_replica(
     table: Table = np.vstack([before, np.full((1, part_count), len(devices), dtype=np.int32)])
     counts = np.bincount(table.ravel(), minlength=len(with_nowhere)).tolist()
     grid = lay_out(tree, partition_goal(tree, shares, part_count, counts))
-    return add_replica(grid, table, _goal(grid, table, chance))
+    return add_replica(grid, table, _goal(grid, table, rng))
 
 
 def _all_devices(draft: Draft, previous: Epoch | None) -> tuple[Device, ...]:

@@ -78,6 +78,7 @@ class Epoch:
         "_seed",
         "_shift",
         "_spread",
+        "aborted",
         "devices",
         "encoded",
         "joint",
@@ -88,7 +89,6 @@ class Epoch:
         "since",
         "sources",
         "tables",
-        "turned_back",
     )
 
     def __init__(  # noqa: PLR0913  (one place builds them, one reads them from a file)
@@ -102,7 +102,7 @@ class Epoch:
         since: memoryview | None = None,
         sources: Mapping[int, Sources] | None = None,
         joint: bool = False,
-        turned_back: bool = False,
+        aborted: bool = False,
         lost: frozenset[int] = frozenset(),
     ) -> None:
         self.number = number
@@ -115,7 +115,7 @@ class Epoch:
         self.since = since
         self.sources = dict(sources or {})
         self.joint = joint
-        self.turned_back = turned_back
+        self.aborted = aborted
         self.lost = lost
         # Contents of the file that this epoch was decoded from.
         self.encoded: memoryview | None = None
@@ -162,7 +162,7 @@ class Epoch:
         Raises NotFound if there is none and the last change was not reverted.
         """
         wider = [table_width for table_width in self.tables if table_width >= width]
-        if not wider and not self.turned_back:
+        if not wider and not self.aborted:
             raise NotFound("UnknownWidth", f"the ring has no table of width {width}")
         return min(wider, default=max(self.tables))
 
@@ -198,12 +198,12 @@ class Epoch:
             return (new,)
         source = self.source(partition, self.index_replicas) if self.joint else None
         if source is None:
-            return (self._left_of(new),)
+            return (self._surviving(new),)
         left = () if source.stays else (source.device,)
-        old = self._left_of((*new[: source.replica], *left, *new[source.replica + 1 :]))
-        return (self._left_of(new), old) if old else (self._left_of(new),)
+        old = self._surviving((*new[: source.replica], *left, *new[source.replica + 1 :]))
+        return (self._surviving(new), old) if old else (self._surviving(new),)
 
-    def _left_of(self, members: tuple[Device, ...]) -> tuple[Device, ...]:
+    def _surviving(self, members: tuple[Device, ...]) -> tuple[Device, ...]:
         return tuple(device for device in members if device.id not in self.lost)
 
     def without_majority(self, lost: Collection[int], doubtful: Collection[int] = ()) -> int:
@@ -221,7 +221,7 @@ class Epoch:
             for partition in range(self.part_count)
         )
 
-    def going_on_without(self, lost: Collection[int]) -> Epoch:
+    def with_lost_devices(self, lost: Collection[int]) -> Epoch:
         """Return the next stable epoch, in which the `lost` devices no longer vote.
 
         Data held only by those devices is lost, even if it is the newest record of a name. A change
@@ -243,7 +243,7 @@ class Epoch:
             since=memoryview(since).toreadonly(),
             sources=_sources_but(base, ids),
             # Regardless of the last change, no device may discard its data.
-            turned_back=True,
+            aborted=True,
             lost=frozenset(ids & {device.id for device in base.devices}),
         )
 
@@ -268,7 +268,7 @@ class Epoch:
             tables=self.tables,
             since=self.since,
             sources=self.sources,
-            turned_back=self.turned_back,
+            aborted=self.aborted,
             lost=self.lost,
         )
 
@@ -339,7 +339,7 @@ class Epoch:
             tables=tables,
             since=memoryview(since).toreadonly(),
             sources=sources,
-            turned_back=True,
+            aborted=True,
             lost=self.lost,
         )
 
@@ -464,7 +464,7 @@ def _walk(
     used: tuple[set[Domain], ...] = (set(), set(), set())
     for device in primaries:
         if device.id in spread.usable:
-            _note(used, device)
+            _mark_domains_used(used, device)
     for level, domain_count in enumerate(spread.domain_counts):
         if len(used[level]) >= domain_count:
             continue
@@ -476,7 +476,7 @@ def _walk(
             ):
                 continue
             used_ids.add(device.id)
-            _note(used, device)
+            _mark_domains_used(used, device)
             yield device
             if len(used[level]) >= domain_count:
                 break
@@ -491,7 +491,7 @@ def _walk(
             return
 
 
-def _note(used: tuple[set[Domain], ...], device: Device) -> None:
+def _mark_domains_used(used: tuple[set[Domain], ...], device: Device) -> None:
     for domains, domain in zip(used, _domains(device), strict=True):
         domains.add(domain)
 

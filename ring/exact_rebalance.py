@@ -23,14 +23,14 @@ import numpy as np
 
 from core.errors import Bug
 from ring.grid import Flags, Grid, Integers, Table, occurrences
-from ring.seeded_random import Chance
+from ring.seeded_random import SeededRandom
 from ring.tree import LEVELS
 
-HOMELESS = -1
+UNASSIGNED = -1
 Link = tuple[int, int]
 
 
-def settle(grid: Grid, table: Table, moved: Flags, chance: Chance) -> Table:
+def rebalance_exactly(grid: Grid, table: Table, moved: Flags, rng: SeededRandom) -> Table:
     """Return a table close to `table` that meets all bounds and totals of the grid.
 
     `table` is not modified. `moved` marks replicas that are already moving, which can be redirected
@@ -39,7 +39,7 @@ def settle(grid: Grid, table: Table, moved: Flags, chance: Chance) -> Table:
     home = table.copy()
     above: Table = np.zeros_like(table)
     for level in range(len(LEVELS)):
-        floor = _Floor(grid, level, above, home, moved=moved, chance=chance)
+        floor = _Floor(grid, level, above, home, moved=moved, rng=rng)
         floor.enforce_bounds()
         floor.even_out()
         above = floor.here
@@ -54,26 +54,26 @@ class _Floor:
     """
 
     def __init__(
-        self, grid: Grid, level: int, above: Table, home: Table, *, moved: Flags, chance: Chance
+        self, grid: Grid, level: int, above: Table, home: Table, *, moved: Flags, rng: SeededRandom
     ) -> None:
         self.home = home
         self.above = above
-        self.here: Table = np.where(home == HOMELESS, HOMELESS, grid.member[level][home])
+        self.here: Table = np.where(home == UNASSIGNED, UNASSIGNED, grid.member[level][home])
         self.moved = moved
         self.low, self.high = grid.low[level], grid.high[level]
-        self.chance = chance
+        self.rng = rng
         self._parent = grid.parent[level]
         self._member = grid.member[level]
-        self._place_count = len(self._parent)
+        self._domain_count = len(self._parent)
         self._excess = self._count() - grid.total[level]
-        replica_counts = np.bincount(home[home != HOMELESS], minlength=len(self._member))
+        replica_counts = np.bincount(home[home != UNASSIGNED], minlength=len(self._member))
         self._device_excess = replica_counts - grid.device_total
         self._children: dict[int, list[int]] = defaultdict(list)
         for domain, parent in enumerate(self._parent):
             self._children[int(parent)].append(domain)
 
     def _count(self) -> Integers:
-        return np.bincount(self.here[self.here != HOMELESS], minlength=self._place_count)
+        return np.bincount(self.here[self.here != UNASSIGNED], minlength=self._domain_count)
 
     # Per-partition bounds.
 
@@ -86,9 +86,9 @@ class _Floor:
                 self._fix(column, replicas, self._children[parent])
 
     def _illegal(self) -> Flags:
-        bad: Flags = (self.here == HOMELESS).any(axis=0)
+        bad: Flags = (self.here == UNASSIGNED).any(axis=0)
         for domain in self.here:
-            bad |= (domain != HOMELESS) & (occurrences(self.here, domain) > self.high[domain])
+            bad |= (domain != UNASSIGNED) & (occurrences(self.here, domain) > self.high[domain])
         for needed in np.flatnonzero(self.low):
             bad |= occurrences(self.here, needed) < self.low[needed]
         return bad
@@ -98,38 +98,40 @@ class _Floor:
         count: dict[int, int] = defaultdict(int)
         homeless: list[int] = []
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
-            if self.here[replica, column] == HOMELESS:
+            if self.here[replica, column] == UNASSIGNED:
                 homeless.append(replica)
             count[int(self.here[replica, column])] += 1
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
             domain = int(self.here[replica, column])
-            if domain != HOMELESS and count[domain] > self.high[domain]:
+            if domain != UNASSIGNED and count[domain] > self.high[domain]:
                 count[domain] -= 1
                 self._release(replica, column)
                 homeless.append(replica)
         for domain in children:
             while count[domain] < self.low[domain]:
-                replica = homeless.pop() if homeless else self._spare(column, replicas, count)
-                if self.here[replica, column] != HOMELESS:
+                replica = (
+                    homeless.pop() if homeless else self._cheapest_surplus(column, replicas, count)
+                )
+                if self.here[replica, column] != UNASSIGNED:
                     count[int(self.here[replica, column])] -= 1
                     self._release(replica, column)
                 count[domain] += 1
-                self._settle(replica, column, domain)
+                self._assign(replica, column, domain)
         for replica in homeless:
             domain = min(
                 (child for child in children if count[child] < self.high[child]),
                 key=lambda child: (self._excess[child], child),
             )
             count[domain] += 1
-            self._settle(replica, column, domain)
+            self._assign(replica, column, domain)
 
     def _release_cost(self, replica: int, column: int) -> tuple[bool, bool, int]:
         """Return a sort key: moving replicas first, then replicas on overfull devices."""
         device = self.home[replica, column]
-        in_place = device != HOMELESS and not self.moved[replica, column]
+        in_place = device != UNASSIGNED and not self.moved[replica, column]
         return in_place, in_place and bool(self._device_excess[device] <= 0), replica
 
-    def _spare(self, column: int, replicas: list[int], count: dict[int, int]) -> int:
+    def _cheapest_surplus(self, column: int, replicas: list[int], count: dict[int, int]) -> int:
         """Return the cheapest replica whose domain holds more than its minimum."""
         spare = [
             replica
@@ -140,13 +142,13 @@ class _Floor:
 
     def _release(self, replica: int, column: int) -> None:
         self._excess[self.here[replica, column]] -= 1
-        self.here[replica, column] = HOMELESS
+        self.here[replica, column] = UNASSIGNED
         device = self.home[replica, column]
-        if device != HOMELESS:
+        if device != UNASSIGNED:
             self._device_excess[device] -= 1
-            self.home[replica, column] = HOMELESS
+            self.home[replica, column] = UNASSIGNED
 
-    def _settle(self, replica: int, column: int, domain: int) -> None:
+    def _assign(self, replica: int, column: int, domain: int) -> None:
         self.here[replica, column] = domain
         self._excess[domain] += 1
 
@@ -161,7 +163,7 @@ class _Floor:
             picks = [self._pick(link, count) for link in chain]
             count = min(len(pick) for pick in picks)
             for link, pick in zip(chain, picks, strict=True):
-                self._hand_over(link, pick[:count])
+                self._transfer(link, pick[:count])
 
     def _chain(self, source: int) -> list[Link]:
         """Find the shortest chain from `source` to an underfull sibling, breadth first."""
@@ -183,11 +185,11 @@ class _Floor:
         rows = np.unique(self._slots_of(domain) % self.here.shape[1])
         rows = rows[occurrences(self.here[:, rows], domain) > self.low[domain]]
         columns = self.here[:, rows]
-        full = np.zeros(self._place_count, dtype=np.int64)
+        full = np.zeros(self._domain_count, dtype=np.int64)
         for replica, places in enumerate(columns):
             at_bound = occurrences(columns[:replica], places) == 0
             at_bound &= occurrences(columns, places) >= self.high[places]
-            full += np.bincount(places[at_bound], minlength=self._place_count)
+            full += np.bincount(places[at_bound], minlength=self._domain_count)
         siblings = self._children[int(self._parent[domain])]
         open_ = [
             child
@@ -207,31 +209,31 @@ class _Floor:
         """
         source, target = link
         slots = self._slots_of(source)
-        slots = slots[self.chance.permutation(len(slots))]
+        slots = slots[self.rng.permutation(len(slots))]
         rows = slots % self.here.shape[1]
         open_ = occurrences(self.here[:, rows], source) > self.low[source]
         open_ &= occurrences(self.here[:, rows], target) < self.high[target]
         slots, rows = slots[open_], rows[open_]
-        order = np.argsort(self._hand_over_cost(slots, rows), kind="stable")
+        order = np.argsort(self._transfer_cost(slots, rows), kind="stable")
         slots, rows = slots[order], rows[order]
         first = np.sort(np.unique(rows, return_index=True)[1])
         chosen: Integers = slots[first][:count]
         return chosen
 
-    def _hand_over_cost(self, slots: Integers, rows: Integers) -> Integers:
+    def _transfer_cost(self, slots: Integers, rows: Integers) -> Integers:
         device = self.home.ravel()[slots]
-        on_its_way = (device == HOMELESS) | self.moved.ravel()[slots]
-        turn = _turns(device)
-        surplus = np.where(device == HOMELESS, 0, self._device_excess[device])
+        on_its_way = (device == UNASSIGNED) | self.moved.ravel()[slots]
+        turn = _occurrence_ranks(device)
+        surplus = np.where(device == UNASSIGNED, 0, self._device_excess[device])
         cost = np.where(turn < surplus, 1, 2)
         cost += 2 * self.moved[:, rows].any(axis=0)
         return np.where(on_its_way, 0, cost).astype(np.int64)
 
-    def _hand_over(self, link: Link, slots: Integers) -> None:
+    def _transfer(self, link: Link, slots: Integers) -> None:
         source, target = link
         device = self.home.ravel()[slots]
-        np.subtract.at(self._device_excess, device[device != HOMELESS], 1)
-        self.home.ravel()[slots] = HOMELESS
+        np.subtract.at(self._device_excess, device[device != UNASSIGNED], 1)
+        self.home.ravel()[slots] = UNASSIGNED
         self.here.ravel()[slots] = target
         self._excess[source] -= len(slots)
         self._excess[target] += len(slots)
@@ -245,7 +247,7 @@ def _walk_back(came_from: dict[int, int], end: int) -> list[Link]:
     return links[::-1]
 
 
-def _turns(values: Table) -> Integers:
+def _occurrence_ranks(values: Table) -> Integers:
     """Return, for each element, the number of equal elements before it."""
     order = np.argsort(values, kind="stable")
     ordered = values[order]

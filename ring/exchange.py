@@ -13,7 +13,7 @@ from __future__ import annotations
 import numpy as np
 
 from ring.grid import Flags, Grid, Integers, Table
-from ring.seeded_random import Chance
+from ring.seeded_random import SeededRandom
 
 IDLE_ROUNDS_MAX = 40  # Stop after this many consecutive rounds with too few accepted offers.
 ACCEPTED_PERCENT_MIN = 1
@@ -22,12 +22,12 @@ ACCEPTED_PERCENT_MIN = 1
 class Exchange:
     """In-place rebalance of one table, tracking which replicas have moved."""
 
-    def __init__(self, grid: Grid, table: Table, chance: Chance) -> None:
+    def __init__(self, grid: Grid, table: Table, rng: SeededRandom) -> None:
         self.grid = grid
         self.table = table
         self.moved: Flags = np.zeros(table.shape, dtype=np.bool_)
         self._row_moved: Flags = np.zeros(table.shape[1], dtype=np.bool_)
-        self._chance = chance
+        self._rng = rng
         device_count = len(grid.member[-1])
         self._surplus: Integers = (
             np.bincount(table.ravel(), minlength=device_count) - grid.device_total
@@ -52,9 +52,9 @@ class Exchange:
         taking = np.flatnonzero(self._surplus < 0)
         source = np.repeat(giving, self._surplus[giving])
         target = np.repeat(taking, -self._surplus[taking])
-        target = target[self._chance.permutation(len(target))]
+        target = target[self._rng.permutation(len(target))]
         offered = len(target)
-        pick = self._starts[source] + self._chance.below(self._lengths[source])
+        pick = self._starts[source] + self._rng.below(self._lengths[source])
         slot = self._slots[pick]
         replica, row = np.divmod(slot, self.table.shape[1])
 

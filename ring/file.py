@@ -31,7 +31,7 @@ CHECKSUM_BYTES = 16
 _HEAD = struct.Struct("<8sHBBHHQQQQ")
 _ENTRY = struct.Struct("<HHIQ")  # Width, kind, number of moved replicas, offset.
 # Header flags. Releases without support for _UNEVEN reject files that set it.
-_JOINT, _TURNED_BACK, _UNEVEN = 1, 2, 4
+_JOINT, _ABORTED, _UNEVEN = 1, 2, 4
 _TABLE, _SINCE, _SOURCES = range(3)  # Entry kinds.
 
 
@@ -87,7 +87,7 @@ def encode_epoch(epoch: Epoch) -> bytes:
         index_replicas=epoch.settings.index_replicas,
         entry_count=len(parts),
         flags=_JOINT * epoch.joint
-        + _TURNED_BACK * epoch.turned_back
+        + _ABORTED * epoch.aborted
         + _UNEVEN * (bool(epoch.lost) or any(map(epoch.has_grown, epoch.tables))),
         number=epoch.number,
         seed=epoch.settings.seed,
@@ -145,7 +145,7 @@ def _decode(view: memoryview) -> Epoch:
     body = view[:-CHECKSUM_BYTES]
     _require(xxhash.xxh3_128_digest(body) == bytes(view[-CHECKSUM_BYTES:]), "checksum mismatch")
     _require(
-        head.part_power <= PART_POWER_MAX and head.flags & ~_UNEVEN in {0, _JOINT, _TURNED_BACK},
+        head.part_power <= PART_POWER_MAX and head.flags & ~_UNEVEN in {0, _JOINT, _ABORTED},
         "header fields out of range",
     )
 
@@ -168,7 +168,7 @@ def _decode(view: memoryview) -> Epoch:
         since=contents.since,
         sources=contents.sources,
         joint=bool(head.flags & _JOINT),
-        turned_back=bool(head.flags & _TURNED_BACK),
+        aborted=bool(head.flags & _ABORTED),
         lost=frozenset(description.lost),
     )
     epoch.encoded = view
@@ -201,11 +201,11 @@ class _Contents:
             _require(
                 offset + _aligned(size) <= len(body), "a table extends past the end of the file"
             )
-            self._take(kind, width, body[offset : offset + size])
+            self._read_section(kind, width, body[offset : offset + size])
             offset += _aligned(size)
         _require(offset == len(body), "unexpected bytes after the last table")
 
-    def _take(self, kind: int, width: int, part: memoryview) -> None:
+    def _read_section(self, kind: int, width: int, part: memoryview) -> None:
         if kind == _TABLE:
             _require(width not in self.tables, "tables out of order")
             self.tables[width] = _native(part, "H")

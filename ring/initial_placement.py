@@ -14,27 +14,27 @@ from __future__ import annotations
 import numpy as np
 
 from ring.grid import Grid, Integers, Table, occurrences
-from ring.seeded_random import GAMMA, Chance, random_order, scramble
+from ring.seeded_random import GAMMA, SeededRandom, random_order, scramble
 from ring.tree import LEVELS
 
 MIXING_ROUNDS_PER_REPLICA = 4
 
 
-def deal(grid: Grid, part_count: int, width: int, chance: Chance) -> Table:
+def initial_table(grid: Grid, part_count: int, width: int, rng: SeededRandom) -> Table:
     """Return a (width, part_count) table that meets all totals and bounds of the grid."""
     above: Table = np.zeros((width, part_count), dtype=np.int32)
     high_above: Table = np.array([width], dtype=np.int32)
     for level in range(len(LEVELS)):
-        here = _deal_level(grid, level, above, chance)
+        here = _assign_level(grid, level, above, rng)
         if _needs_mixing(grid, level, high_above):
             for _ in range(MIXING_ROUNDS_PER_REPLICA * width):
-                _swap_pairs(grid, level, above, here, chance=chance)
+                _swap_pairs(grid, level, above, here, rng=rng)
         above, high_above = here, grid.high[level]
     device_of_place = np.argsort(grid.member[-1]).astype(np.int32)
-    return _shuffle_replicas(device_of_place[above], chance)
+    return _shuffle_replicas(device_of_place[above], rng)
 
 
-def _deal_level(grid: Grid, level: int, above: Table, chance: Chance) -> Table:
+def _assign_level(grid: Grid, level: int, above: Table, rng: SeededRandom) -> Table:
     """Assign every replica a domain on `level` under its domain in `above`."""
     width, part_count = above.shape
     # Ordinal of the replica among its partition's replicas in that domain.
@@ -53,13 +53,13 @@ def _deal_level(grid: Grid, level: int, above: Table, chance: Chance) -> Table:
 
     # Each domain deals in its own order, which is the same in every round. `slots` runs partition
     # by partition, so equal keys keep a partition's replicas in order.
-    salt = chance.words(part_count)[:, None] ^ (above.T.astype(np.uint64) * np.uint64(GAMMA))
+    salt = rng.words(part_count)[:, None] ^ (above.T.astype(np.uint64) * np.uint64(GAMMA))
     order = random_order(scramble(salt).ravel())
     slots = (np.arange(part_count)[:, None] + np.arange(width) * part_count).ravel()[order]
     slots = slots[_stable_order(group.ravel()[slots])]
 
     here = np.empty(width * part_count, dtype=np.int32)
-    children = chance.permutation(len(grid.parent[level]))
+    children = rng.permutation(len(grid.parent[level]))
     children = children[_stable_order(grid.parent[level][children])]
     here[slots] = np.repeat(children, grid.total[level][children])
     return here.reshape(width, part_count)
@@ -71,11 +71,11 @@ def _needs_mixing(grid: Grid, level: int, high_above: Table) -> bool:
     return bool(np.any(loose & (high_above[grid.parent[level]] > 1)))
 
 
-def _swap_pairs(grid: Grid, level: int, above: Table, here: Table, *, chance: Chance) -> None:
+def _swap_pairs(grid: Grid, level: int, above: Table, here: Table, *, rng: SeededRandom) -> None:
     """Pair partitions at random and swap one replica's domain where bounds allow."""
     width, part_count = above.shape
-    rows = chance.permutation(part_count)
-    replica = chance.below(np.full(part_count, width, dtype=np.int64))
+    rows = rng.permutation(part_count)
+    replica = rng.below(np.full(part_count, width, dtype=np.int64))
     rows = rows[_stable_order(above[replica[rows], rows])]
     first, two = rows[0 : len(rows) // 2 * 2 : 2], rows[1::2]
     same = above[replica[first], first] == above[replica[two], two]
@@ -93,11 +93,11 @@ def _swap_pairs(grid: Grid, level: int, above: Table, here: Table, *, chance: Ch
     here[replica[two], two] = place_one[legal]
 
 
-def _shuffle_replicas(table: Table, chance: Chance) -> Table:
+def _shuffle_replicas(table: Table, rng: SeededRandom) -> Table:
     """Permute each partition's replicas, so that no domain is always the first."""
     width, part_count = table.shape
     low_bits = np.uint64((1 << width.bit_length()) - 1)
-    keys = chance.words(width * part_count).reshape(width, part_count) & ~low_bits
+    keys = rng.words(width * part_count).reshape(width, part_count) & ~low_bits
     keys |= np.arange(width, dtype=np.uint64)[:, None]
     keys.sort(axis=0)
     return np.take_along_axis(table, (keys & low_bits).astype(np.int64), axis=0)

@@ -28,7 +28,7 @@ class DeviceRow:
     """One device's partition counts in one table: actual, target and by weight alone."""
 
     device: Device
-    held: int
+    assigned: int
     share: float
     by_weight: float
 
@@ -38,7 +38,7 @@ class DeviceRow:
 
         It is 100 for a non-empty device with no share.
         """
-        return _off_percent(self.held, self.share)
+        return _off_percent(self.assigned, self.share)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class TableReport:
             "devices": [
                 {
                     "device": row.device.id,
-                    "partitions": row.held,
+                    "partitions": row.assigned,
                     "share": round(row.share, 3),
                     "by_weight": round(row.by_weight, 3),
                     "off_percent": round(row.off_percent, 4),
@@ -91,7 +91,7 @@ def report_table(epoch: Epoch, width: int) -> TableReport:
     return TableReport(
         width,
         balance_percent=max(abs(row.off_percent) for row in rows),
-        weight_balance_percent=max(abs(_off_percent(row.held, row.by_weight)) for row in rows),
+        weight_balance_percent=max(abs(_off_percent(row.assigned, row.by_weight)) for row in rows),
         dispersion_percent=100 * crowded / epoch.part_count,
         rows=rows,
     )
@@ -144,10 +144,10 @@ class _Distance:
         if verdict is None:
             if len(self._memo) >= MEMO_MAX:
                 self._memo.clear()
-            verdict = self._memo[key] = self._judge(level, places)
+            verdict = self._memo[key] = self._evaluate(level, places)
         return verdict
 
-    def _judge(self, level: int, places: tuple[int, ...]) -> bool:
+    def _evaluate(self, level: int, places: tuple[int, ...]) -> bool:
         count = Counter(places)
         parents = {self._tree.parent[level][domain] for domain in places}
         for parent in parents:

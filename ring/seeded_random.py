@@ -18,7 +18,7 @@ GAMMA = 0x9E3779B97F4A7C15
 MASK = 2**64 - 1
 
 
-class Chance:
+class SeededRandom:
     """A stream of 64-bit words; equal seeds give equal streams."""
 
     def __init__(self, *seeds: int) -> None:

@@ -41,7 +41,7 @@ from ring.local import devices_of
 DRAFT_NAME = "builder.json"
 GOAL_NAME = "goal.json"
 THROTTLE_NAME = "throttle.json"
-MADE_NAME = "made"  # File with the number of the newest locally built epoch.
+LAST_BUILT_NAME = "made"  # File with the number of the newest locally built epoch.
 LOCK_NAME = ".lock"
 # A ring contains no secrets, and services running as other users may read it.
 FILE_MODE = 0o644
@@ -98,7 +98,7 @@ class RingStore:
         data = encode_epoch(epoch)
         self.directory.mkdir(parents=True, exist_ok=True)
         with self._epoch_write_lock():
-            if path.exists() and self._whole(epoch.number):
+            if path.exists() and self._is_intact(epoch.number):
                 if path.read_bytes() == data:
                     return path
                 raise Conflict("EpochExists", f"{path} holds a different epoch {epoch.number}")
@@ -119,7 +119,7 @@ class RingStore:
         finally:
             os.close(directory)
 
-    def _whole(self, number: int) -> bool:
+    def _is_intact(self, number: int) -> bool:
         try:
             self.load(number)
         except Corrupt:
@@ -139,7 +139,7 @@ class RingStore:
         self.write(epoch)
         self._remove_old()
 
-    def go_on_without(
+    def declare_lost(
         self,
         lost: Collection[int],
         description: str,
@@ -167,7 +167,7 @@ class RingStore:
                 "newest records may exist only on the lost devices. Restore the devices if "
                 "possible. Otherwise, use --accept-loss to continue with the remaining data",
             )
-        self.publish(epoch.going_on_without(lost))
+        self.publish(epoch.with_lost_devices(lost))
 
     def _remove_old(self) -> None:
         """Delete old epochs, except the one that the current change could revert to."""
@@ -178,21 +178,21 @@ class RingStore:
 
     def lead(self) -> None:
         """Start tracking locally built epochs, so that foreign epochs are detected."""
-        if self._made() is None and self.has_draft():
+        if self._last_built_number() is None and self.has_draft():
             self._record_built_number(max(self.numbers(), default=0))
 
-    def _made(self) -> int | None:
+    def _last_built_number(self) -> int | None:
         try:
-            return int((self.directory / MADE_NAME).read_bytes())
+            return int((self.directory / LAST_BUILT_NAME).read_bytes())
         except (FileNotFoundError, ValueError):
             return None
 
     def _record_built_number(self, number: int) -> None:
-        write_durably(self.directory / MADE_NAME, b"%d\n" % number, FILE_MODE)
+        write_durably(self.directory / LAST_BUILT_NAME, b"%d\n" % number, FILE_MODE)
 
     def _catch_up(self) -> None:
         """Reset the draft to the current ring if a newer epoch was built elsewhere."""
-        last_built = self._made()
+        last_built = self._last_built_number()
         if (
             last_built is None
             or last_built >= max(self.numbers(), default=0)
@@ -235,7 +235,7 @@ class RingStore:
         write_durably(self.directory / DRAFT_NAME, encode_draft(draft), FILE_MODE)
         self.lead()
 
-    def take_back(self, nodes: Collection[str]) -> bool:
+    def restore_returned(self, nodes: Collection[str]) -> bool:
         """Add the devices of lost nodes that have returned back to the draft.
 
         Returns:

@@ -168,7 +168,7 @@ class PrimaryNode:
         self.epoch = cluster.epoch
         self.made: list[int] = []  # Numbers of the published epochs.
         self.paused = False
-        self.turning_back = False
+        self.aborting = False
         self.progress: Progress | None = None
         self._skew_us = cluster.draw_skew_us()
         self.up = False
@@ -179,7 +179,7 @@ class PrimaryNode:
         return self.goal is not None
 
     @property
-    def wanted(self) -> set[int] | None:
+    def goal_devices(self) -> set[int] | None:
         """IDs of the devices in the goal, or None without a goal."""
         return None if self.goal is None else {device.id for device in self.goal.devices}
 

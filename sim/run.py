@@ -318,7 +318,7 @@ def _orphans(cluster: SimCluster) -> list[str]:
     nodes = [node for node in cluster.nodes if node.number in members]
     referenced: set[bytes] = set()
     for node in nodes:
-        for register in node.device().generation.held(b""):
+        for register in node.device().generation.current(b""):
             if register.row is not None:
                 referenced |= {extent.blob for extent in names.blobs_of(register.row.meta)}
     return [

@@ -16,13 +16,13 @@ from objectd.acceptor import RANGE_END
 from objectd.device import Device
 from objectd.identity import DeviceIdentity
 from objectd.index import rows
-from objectd.index.interface import MADE_AGAIN
+from objectd.index.interface import REBUILD_CODES
 from objectd.index.memory import MemoryIndex
 from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.maintenance.scrub import Scrub
 from objectd.placement import Placement
-from objectd.rollback_marker import Noted, doubt_older_copy, noted_of
+from objectd.rollback_marker import MarkerValues, doubt_older_copy, marker_values
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
 from sim.disk import DiskState, SimDisk
@@ -135,7 +135,7 @@ class ObjectNode:
         self.index = MemoryIndex()
         # The open count and other device state that its machine has recorded.
         self._opened = 0
-        self._noted = Noted()
+        self._noted = MarkerValues()
         # Register ballots when the device was last closed.
         self._held: dict[bytes, bytes] = {}
         self.lost = False  # The device lost all data and has not been replaced yet.
@@ -193,7 +193,7 @@ class ObjectNode:
         """Recover and open the device for a process."""
         broken = self._cluster.broken
         if self.lost:
-            self.lost, self._opened, self._noted = False, 0, Noted()
+            self.lost, self._opened, self._noted = False, 0, MarkerValues()
         if "damage-is-torn" in broken:
             self.platter.cut_at_damage()
         self._disk = SimDisk(self.platter)
@@ -204,7 +204,7 @@ class ObjectNode:
         try:
             device = kind(env, self._disk, self.index, identity)
         except Corrupt as error:
-            if error.code not in MADE_AGAIN:
+            if error.code not in REBUILD_CODES:
                 raise
             self.index = self.index.crash()  # Retry as the next open attempt would.
             device = kind(env, self._disk, self.index, identity)
@@ -215,7 +215,7 @@ class ObjectNode:
         alone = broken & {"damage-is-torn", "cache-is-evidence", "index-trusted"}
         if not alone:
             doubt_older_copy(device, self._opened, self._noted)
-        self._opened, self._noted = device.state.opened, noted_of(device)
+        self._opened, self._noted = device.state.opened, marker_values(device)
         self._device = device
         self._compare(device)
         self.scrub = Scrub(device, rate_bytes_s=SCRUB_BYTES_S)
@@ -230,7 +230,7 @@ class ObjectNode:
         """Release the device after it was closed or its process ended."""
         if self._disk is None or self._device is None:
             return
-        if not self._device.behind and not self._device.broken:
+        if not self._device.index_incomplete and not self._device.broken:
             # The log may already record these tombstones as reclaimed.
             forgetting = self._device.reclaim.forgetting
             registers = registers_of(self._device).items()
@@ -274,7 +274,7 @@ class ObjectNode:
                 device.commit_index()
             else:
                 device.log.close_group()
-            self._noted = noted_of(device)
+            self._noted = marker_values(device)
 
     async def _compact_often(self, device: Device) -> None:
         every_s = self._cluster.faults.compact_every_s

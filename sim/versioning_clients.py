@@ -175,7 +175,7 @@ class LifecycleRunner:
 
     async def one_pass(self, env: SimEnv, store: ClusterStore) -> None:
         """Run one lifecycle pass as the node daemon does."""
-        await expiration.note(env, store, ACCOUNT, CONTAINER)
+        await expiration.register_bucket(env, store, ACCOUNT, CONTAINER)
         worker = expiration.Expiration(env, store, day_us=RULE_DAY_US)
         self.removed_count += (await worker.one_pass(await store.time.now_us())).versions
 

@@ -17,12 +17,12 @@ from objectd import wire
 from store.cluster import Target
 from store.record import Extent
 
-PATIENCE_S = 0.2
+SLOW_S = 0.2
 # Maximum response size, so that several devices and this process can work concurrently.
 CALL_BYTES = 1024 * 1024
 
 
-class Stretch(NamedTuple):
+class ByteRange(NamedTuple):
     """Bytes [start, start+length) of an extent."""
 
     extent: Extent
@@ -37,8 +37,8 @@ class Copy(NamedTuple):
     piece: int
 
 
-async def read_stretches(
-    stretches: Sequence[Stretch],
+async def read_byte_ranges(
+    stretches: Sequence[ByteRange],
     copy_of: Callable[[Extent], Copy | None],
     late: Callable[[Target], None],
 ) -> list[bytes | None]:
@@ -76,7 +76,7 @@ class _Call:
         self._pieces: list[tuple[bytes, int, int, int]] = []
         self.byte_count = 0
 
-    def add(self, number: int, stretch: Stretch, piece: int) -> None:
+    def add(self, number: int, stretch: ByteRange, piece: int) -> None:
         """Add a range to the request."""
         extent, start, length = stretch
         self._numbers.append(number)
@@ -85,17 +85,17 @@ class _Call:
 
     async def run(self, results: list[bytes | None]) -> None:
         """Send the request and store each verified range in its slot in `results`."""
-        target, head = self._target, wire.encode(wire.GetStretches(self._pieces))
+        target, head = self._target, wire.encode(wire.GetByteRanges(self._pieces))
         try:
-            async with asyncio.timeout(PATIENCE_S):
-                frame = await target.bulk.ask(wire.GET_STRETCHES, target.device, head)
+            async with asyncio.timeout(SLOW_S):
+                frame = await target.bulk.ask(wire.GET_BYTE_RANGES, target.device, head)
         except TimeoutError:
             self._late(target)
             return
         if frame.status == wire.OK:
-            self._take(frame, results)
+            self._store_results(frame, results)
 
-    def _take(self, frame: Frame, results: list[bytes | None]) -> None:
+    def _store_results(self, frame: Frame, results: list[bytes | None]) -> None:
         try:
             sums = wire.decode_sums(frame.head)
         except msgspec.MsgspecError:

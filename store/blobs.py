@@ -21,14 +21,14 @@ from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from ring.policy import Policy
-from store.batch_read import Copy, Stretch, read_stretches
+from store.batch_read import ByteRange, Copy, read_byte_ranges
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
 from store.erasure import codec_of
-from store.erasure_read import CodedReader, reluctance
+from store.erasure_read import CodedReader, preference_key
 from store.hedged_read import HedgedRead, hedge_of
 from store.layout import Layout, layout_of
-from store.local_read import NearPiece, NearPieces
+from store.local_read import LocalPiece, LocalPieces
 from store.quorum import BlobWrite, Send
 from store.record import Extent
 from store.shared_memory import SharedBuffer
@@ -42,7 +42,7 @@ WRITE_TIMEOUT_S = 15.0
 READ_WINDOW_BYTES = 1024 * 1024  # Size of one read request for a replicated blob.
 OFFLOAD_BYTES = 256 * 1024
 NO_OWNER = bytes(wire.RANGE_BYTES)
-STRETCHES_AT_ONCE = 32  # Ranges read before yielding to the event loop.
+BYTE_RANGES_PER_YIELD = 32  # Ranges read before yielding to the event loop.
 DROP_IDS_MAX = 10_000  # Per call.
 # Up to this cluster size, a drop goes to every device, including handoffs.
 DROP_EVERYWHERE_MAX = 16
@@ -64,7 +64,7 @@ class Blobs:
         self._slowness = DeviceHealth()
         self._hedge_s = hedge_of(cluster)
         self._coded = CodedReader(cluster, self._slowness)
-        self._near = NearPieces(cluster)
+        self._local = LocalPieces(cluster)
 
     # -- Writing ----------------------------------------------------------------------------------
 
@@ -79,14 +79,16 @@ class Blobs:
         """
         blob = blob or self._env.random_bytes(wire.BLOB_ID_BYTES)
         layout = layout_of(policy, len(stripe))
-        primaries, others = self._places(policy, blob, layout)
+        primaries, others = self._primaries_and_handoffs(policy, blob, layout)
         loan = None
         if layout.coded:
             pieces = await self._fragments(policy, blob, owner, stripe)
         else:
             put = self._put(policy, blob, owner, layout.pieces[0], stripe, len(stripe))
             pieces = [(wire.encode(put), stripe)] * len(layout.pieces)
-            loan = self._cluster.loans.lend(put, stripe, [target.bulk for target in primaries])
+            loan = self._cluster.shared_buffers.acquire(
+                put, stripe, [target.bulk for target in primaries]
+            )
         writing = BlobWrite(primaries, others, layout.needed)
         try:
             stamp = await _WriteShell(writing, pieces, loan, self._slowness).run()
@@ -236,20 +238,20 @@ class Blobs:
             return await self._coded.read(policy, extent, extent.start + start, length)
         return await self._read_copy(policy, extent.blob, layout, extent.start + start, length)
 
-    def near(self, extent: Extent) -> NearPiece | None:
+    def local_reader(self, extent: Extent) -> LocalPiece | None:
         """Return a full local replica of an extent, if its location is known.
 
         The extent must consist of one blob and start at offset 0.
         """
         is_eligible = extent.single and not extent.start
-        return self._near.find(extent.blob, 0) if is_eligible else None
+        return self._local.find(extent.blob, 0) if is_eligible else None
 
-    async def read_stretches(self, stretches: Sequence[Stretch]) -> list[Buffer | None]:
+    async def read_byte_ranges(self, stretches: Sequence[ByteRange]) -> list[Buffer | None]:
         """Read and verify small ranges of many blobs, with one call per device.
 
         A result is None if that range must be read individually.
         """
-        results = await self._near_stretches(stretches)
+        results = await self._read_local_ranges(stretches)
         missing = [number for number, data in enumerate(results) if data is None]
 
         def copy_of(extent: Extent) -> Copy | None:
@@ -262,12 +264,12 @@ class Blobs:
         def late(target: Target) -> None:
             self._slowness.mark_slow(target.device, asyncio.get_running_loop().time())
 
-        answers = await read_stretches([stretches[number] for number in missing], copy_of, late)
+        answers = await read_byte_ranges([stretches[number] for number in missing], copy_of, late)
         for number, data in zip(missing, answers, strict=True):
             results[number] = data
         return results
 
-    async def _near_stretches(self, stretches: Sequence[Stretch]) -> list[Buffer | None]:
+    async def _read_local_ranges(self, stretches: Sequence[ByteRange]) -> list[Buffer | None]:
         """Read the ranges that are available locally, with None for the others."""
         results: list[Buffer | None] = []
         policies = self._cluster.policies
@@ -282,13 +284,13 @@ class Blobs:
             results.append(
                 None
                 if layout.coded  # An erasure-coded fragment is not the plain data.
-                else self._read_near(policy, extent.blob, layout, extent.start + start, length)
+                else self._read_local(policy, extent.blob, layout, extent.start + start, length)
             )
-            if number % STRETCHES_AT_ONCE == 0:
+            if number % BYTE_RANGES_PER_YIELD == 0:
                 await asyncio.sleep(0)
         return results
 
-    def _read_near(
+    def _read_local(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> memoryview | None:
         """Read a range from a local replica without a call to a device.
@@ -297,15 +299,15 @@ class Blobs:
         looked up.
         """
         piece = layout.pieces[0]
-        data = self._near.read(blob, piece, start, length)
+        data = self._local.read(blob, piece, start, length)
         if data is None:
-            self._near.asked(blob, piece, self._candidates(policy, blob, layout))
+            self._local.record_remote_read(blob, piece, self._candidates(policy, blob, layout))
         return data
 
     async def _read_copy(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> bytes | memoryview:
-        near = self._read_near(policy, blob, layout, start, length)
+        near = self._read_local(policy, blob, layout, start, length)
         if near is not None:
             return near
         head = wire.encode(wire.GetBlob(blob, layout.pieces[0], start, length))
@@ -318,13 +320,13 @@ class Blobs:
 
     def _candidates(self, policy: Policy, blob: bytes, layout: Layout) -> Iterator[Target]:
         """Yield replicas to read, connected primaries first, spreading load by blob ID."""
-        primaries, others = self._places(policy, blob, layout)
+        primaries, others = self._primaries_and_handoffs(policy, blob, layout)
         turn = blob[0] % len(primaries)
         order = primaries[turn:] + primaries[:turn]
-        yield from sorted(order, key=partial(reluctance, self._slowness))
+        yield from sorted(order, key=partial(preference_key, self._slowness))
         yield from others
 
-    def _places(
+    def _primaries_and_handoffs(
         self, policy: Policy, blob: bytes, layout: Layout
     ) -> tuple[tuple[Target, ...], Iterator[Target]]:
         """Return a blob's primary devices and the handoffs to use if one of them fails."""
@@ -355,14 +357,14 @@ class _WriteShell:
     ) -> None:
         self._writing = writing
         self._pieces = pieces
-        self._loan = loan  # Shared buffer with the data common to all pieces.
+        self._shared_buffer = loan  # Shared buffer with the data common to all pieces.
         self._slowness = slowness
         self._loop = asyncio.get_running_loop()
         # True once enough pieces are durable.
         self._future: asyncio.Future[bool] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
         self._began_s = self._loop.time()
-        self._asked: dict[Send[Target], asyncio.TimerHandle] = {}
+        self._slow_timers: dict[Send[Target], asyncio.TimerHandle] = {}
         self._last: asyncio.TimerHandle | None = None
         self._stamp = wire.NOTHING_NEW
 
@@ -392,14 +394,14 @@ class _WriteShell:
         if fault is not None:
             # This is a bug in this process, so report it to the caller immediately.
             self._future.set_exception(fault)
-        if self._loan is not None and not self._tasks:
-            self._loan.end()
-            self._loan = None
+        if self._shared_buffer is not None and not self._tasks:
+            self._shared_buffer.end()
+            self._shared_buffer = None
 
     async def _perform(self, send: Send[Target]) -> None:
         device = send.device.device
         if self._slowness.full(device, self._loop.time()):
-            other = self._writing.instead(send.piece)
+            other = self._writing.skip_to_handoff(send.piece)
             if other is not None:
                 self._send(other)
                 return
@@ -412,7 +414,7 @@ class _WriteShell:
             following = self._writing.failed(send.piece, full=status == wire.FULL)
             if following is not None:
                 self._send(following)
-        self._judge()
+        self._finish_if_decided()
 
     async def _may_send(self, send: Send[Target]) -> bool:
         """Wait for capacity on the link, or return False to send the piece elsewhere.
@@ -432,24 +434,28 @@ class _WriteShell:
         self._slowness.mark_slow(device, self._loop.time())
         if self._writing.done:
             return False
-        self._send_beside(send)
+        self._send_hedge(send)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await bulk.writable()
             return True
         return False
 
-    def _send_beside(self, send: Send[Target]) -> None:
+    def _send_hedge(self, send: Send[Target]) -> None:
         other = self._writing.slow(send.piece)
         if other is not None:
             self._send(other)
 
     async def _put_piece(self, send: Send[Target]) -> int:
         device, _, bulk = send.device
-        self._asked[send] = self._loop.call_later(SLOW_S, self._send_beside, send)
+        self._slow_timers[send] = self._loop.call_later(SLOW_S, self._send_hedge, send)
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
-                frame = await self._loan.ask(bulk, device) if self._loan else None
+                frame = (
+                    await self._shared_buffer.send_put(bulk, device)
+                    if self._shared_buffer
+                    else None
+                )
                 if frame is None:
                     frame = await bulk.ask(wire.PUT_BLOB, device, *self._pieces[send.piece])
             if frame.status == wire.OK and not self._future.done():
@@ -458,23 +464,25 @@ class _WriteShell:
         except TimeoutError:
             return wire.FAILED
         finally:
-            self._asked.pop(send).cancel()
+            self._slow_timers.pop(send).cancel()
 
-    def _judge(self) -> None:
+    def _finish_if_decided(self) -> None:
         if self._future.done():
             return
-        if self._writing.done or self._writing.hopeless:
+        if self._writing.done or self._writing.cannot_succeed:
             self._future.set_result(self._writing.done)
         elif self._writing.needs_last_piece and self._last is None:
             waited_s = self._loop.time() - self._began_s
-            self._last = self._loop.call_later(max(LAST_S - waited_s, waited_s), self._hurry)
+            self._last = self._loop.call_later(
+                max(LAST_S - waited_s, waited_s), self._hedge_outstanding
+            )
 
-    def _hurry(self) -> None:
+    def _hedge_outstanding(self) -> None:
         """Send outstanding pieces to handoffs, because one device is delaying the write."""
-        for send, slow in list(self._asked.items()):
+        for send, slow in list(self._slow_timers.items()):
             slow.cancel()
             self._slowness.mark_slow(send.device.device, self._loop.time())
-            self._send_beside(send)
+            self._send_hedge(send)
 
     def _expire(self) -> None:
         if not self._future.done():

@@ -20,7 +20,7 @@ from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
 from ring.policy import Policy
 from store.blobs import Blobs, Written
-from store.capacity import LOOK_S, Capacity
+from store.capacity import CACHE_S, Capacity
 from store.record import Extent, stripe_id
 
 log = logging.getLogger("ringstack.store")
@@ -53,7 +53,7 @@ class BodyWriter:
     def __init__(
         self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Capacity | None = None
     ) -> None:
-        self._room = room
+        self._capacity = room
         self._refresher: asyncio.Task[None] | None = None
         self._refreshed_stamps: dict[bytes, int] = {}  # By blob ID.
         self._env = env
@@ -95,7 +95,7 @@ class BodyWriter:
     async def _refresh_stamps(self, room: Capacity) -> None:
         """Touch the stored stripes regularly while space is low. No record references them yet."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CACHE_S)
             if await room.low_s() is None:
                 continue
             extents = [stripe.extent for stripe in self._stored_stripes()]
@@ -144,8 +144,8 @@ class BodyWriter:
                 cut = STRIPE_BYTES - have
                 parts.append(rest[:cut])
                 await self._put(b"".join(parts))
-                if self._refresher is None and self._room is not None:
-                    self._refresher = asyncio.create_task(self._refresh_stamps(self._room))
+                if self._refresher is None and self._capacity is not None:
+                    self._refresher = asyncio.create_task(self._refresh_stamps(self._capacity))
                 parts, have, rest = [], 0, rest[cut:]
             if rest:
                 parts.append(rest if len(rest) < len(chunk) else chunk)
@@ -195,7 +195,7 @@ async def read_extents(
     try:
         for extent, offset, size in itertools.chain((first,), windows):
             following = loop.create_task(_read(blobs, extent, offset, size))
-            following.add_done_callback(_note_failure)
+            following.add_done_callback(_retrieve_exception)
             if ahead is not None:
                 current, ahead = ahead, following
                 yield await current
@@ -208,7 +208,7 @@ async def read_extents(
             ahead.cancel()
 
 
-def _note_failure(reading: asyncio.Task[bytes | memoryview]) -> None:
+def _retrieve_exception(reading: asyncio.Task[bytes | memoryview]) -> None:
     """Mark a read-ahead failure as retrieved, because the reader may have gone."""
     if not reading.cancelled():
         reading.exception()

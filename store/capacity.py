@@ -11,12 +11,12 @@ import asyncio
 import math
 
 from store.cluster import Cluster
-from store.statuses import ANSWER_S, statuses_of
+from store.statuses import TIMEOUT_S, statuses_of
 
-LOOK_S = 5.0  # Maximum age of the cached state.
+CACHE_S = 5.0  # Maximum age of the cached state.
 # Delay before removing blobs when space is low. Every process has polled several times by then.
-HURRIED_S = 20.0
-assert HURRIED_S >= 2 * (LOOK_S + ANSWER_S)
+LOW_SPACE_DELAY_S = 20.0
+assert LOW_SPACE_DELAY_S >= 2 * (CACHE_S + TIMEOUT_S)
 
 
 class Capacity:
@@ -24,16 +24,16 @@ class Capacity:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._looked_s = -math.inf
-        self._looking = asyncio.Lock()
+        self._polled_s = -math.inf
+        self._poll_lock = asyncio.Lock()
         self._low_since_s = math.inf
 
     async def low_s(self) -> float | None:
         """Return the seconds since a nearly full device was first seen, or None if none is."""
         loop = asyncio.get_running_loop()
-        async with self._looking:
-            if loop.time() - self._looked_s >= LOOK_S:
+        async with self._poll_lock:
+            if loop.time() - self._polled_s >= CACHE_S:
                 low = any(status.low for status in await statuses_of(self._cluster))
-                self._looked_s = loop.time()
+                self._polled_s = loop.time()
                 self._low_since_s = min(self._low_since_s, loop.time()) if low else math.inf
         return None if self._low_since_s == math.inf else loop.time() - self._low_since_s

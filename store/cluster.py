@@ -29,7 +29,7 @@ from ring.policy import Policy
 from store.availability import reach
 from store.local_files import SharedFiles
 from store.majority import Majority, plain
-from store.shared_memory import Loans
+from store.shared_memory import SharedBufferPool
 
 log = logging.getLogger("ringstack.cluster")
 
@@ -84,13 +84,13 @@ class Placement:
         """Return the devices that hold a range, in replica order, with their majority rule."""
         replicas = self._replicas.get(range_id)
         if replicas is None:
-            replicas = self._place(range_id)
+            replicas = self._compute_replicas(range_id)
             if len(self._replicas) > CACHED_MAX:
                 self._replicas.clear()
             self._replicas[range_id] = replicas
         return replicas
 
-    def _place(self, range_id: bytes) -> Replicas:
+    def _compute_replicas(self, range_id: bytes) -> Replicas:
         partition = self.epoch.partition(range_id)
         sets = self.epoch.index_sets(partition)
         if "no-joint-majority" in self._broken:
@@ -146,7 +146,7 @@ class Cluster:
         proposer = int.from_bytes(env.random_bytes(4), "big")
         self.clock = HybridClock(env.wall_us, proposer, _steady_s)
         self.files = SharedFiles(env)
-        self.loans = Loans(env)
+        self.shared_buffers = SharedBufferPool(env)
         self.generation = 0  # Highest generation reported by any device.
         # Doubts reported by devices, with the time each was first seen.
         self.doubts: dict[tuple[int, int], float] = {}
@@ -218,7 +218,7 @@ class Cluster:
         try:
             async with asyncio.timeout(EXCHANGE_TIMEOUT_S):
                 if number < self.epoch.number:
-                    await link.ask(wire.TELL_RING, 0, b"", encode_epoch(self.epoch))
+                    await link.ask(wire.PUSH_RING, 0, b"", encode_epoch(self.epoch))
                     return
                 call = wire.encode(wire.RingCall(self.epoch.number))
                 frame = await link.ask(wire.RING, 0, call)
@@ -263,7 +263,7 @@ class Cluster:
     def close(self) -> None:
         """Close all links and files."""
         self.files.close()
-        self.loans.close()
+        self.shared_buffers.close()
         for task in self._exchanging.values():
             task.cancel()
         for pair in self._links.values():

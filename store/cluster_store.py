@@ -16,10 +16,10 @@ from core.limits import INLINE_BYTES_MAX, MANIFEST_ENTRIES_MAX
 from objectd import wire
 from ring.policy import Policy
 from store import envelope, names, versions
-from store.batch_read import Stretch
+from store.batch_read import ByteRange
 from store.blobs import Blobs
 from store.body import BodyWriter, StoredBody, read_extents, slice_extents
-from store.capacity import HURRIED_S, Capacity
+from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
 from store.containers import Containers, Handle, find_policy
 from store.contract import (
@@ -28,7 +28,7 @@ from store.contract import (
     Check,
     Choose,
     Finish,
-    Near,
+    LocalReader,
     VersionDelete,
 )
 from store.decision import (
@@ -90,7 +90,7 @@ class ClusterStore:
         self._ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
-        self._room = room = Capacity(cluster) if reap_delay_s > HURRIED_S else None
+        self._capacity = room = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = Readers(
             cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, room
         )
@@ -162,7 +162,7 @@ class ClusterStore:
         return await self._containers.info(account, container)
 
     async def container_attributes(self, account: str, container: str) -> Mapping[str, str]:
-        handle = self._containers.known(account, container)
+        handle = self._containers.peek(account, container)
         if handle is None:
             handle = await self._containers.read(account, container)
         return handle.record.attributes
@@ -171,7 +171,7 @@ class ClusterStore:
         await self._containers.update(account, container, change)
 
     async def delete_container(self, account: str, container: str) -> None:
-        left = await self._containers.delete(account, container, self.purge.promise)
+        left = await self._containers.delete(account, container, self.purge.record_intent)
         if left is not None:
             self.purge.begin(left)
 
@@ -205,19 +205,19 @@ class ClusterStore:
         )  # Transports accept any buffer type.
         return self.readers.stream(manifest, pieces)
 
-    def near(self, stored_object: StoredObject) -> Near | None:
+    def local_reader(self, stored_object: StoredObject) -> LocalReader | None:
         manifest = stored_object.record.manifest
-        return self.blobs.near(manifest[0]) if len(manifest) == 1 else None
+        return self.blobs.local_reader(manifest[0]) if len(manifest) == 1 else None
 
-    async def read_stretches(
+    async def read_byte_ranges(
         self, ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
         single = {
-            number: Stretch(stored_object.record.manifest[0], start, length)
+            number: ByteRange(stored_object.record.manifest[0], start, length)
             for number, (stored_object, start, length) in enumerate(ranges)
             if len(stored_object.record.manifest) == 1 and stored_object.record.manifest[0].single
         }
-        read = await self.blobs.read_stretches(list(single.values()))
+        read = await self.blobs.read_byte_ranges(list(single.values()))
         answers = dict(zip(single, read, strict=True))
         return [answers.get(number) for number in range(len(ranges))]
 
@@ -237,7 +237,7 @@ class ClusterStore:
         handle = await self._containers.cached(where.account, where.container)
         lies_in = self._policy(handle, policy)
         writer = BodyWriter(
-            self._env, self.blobs, lies_in, handle.range_id(where.space), self._room
+            self._env, self.blobs, lies_in, handle.range_id(where.space), self._capacity
         )
         stored = await writer.write(body, hashed=hashed)
         try:
@@ -341,12 +341,12 @@ class ClusterStore:
         record = stored_object.record
         if check is not None:
             check(record)
-        writer, body = await self._written(stored_object, where, policy)
+        writer, body = await self._rewrite_body(stored_object, where, policy)
         expected_manifest = record.manifest
         try:
-            if record.aside:  # The overflow record references the blobs.
+            if record.overflow:  # The overflow record references the blobs.
                 if body is not None:
-                    aside = overflow_name_of(where, record.aside)
+                    aside = overflow_name_of(where, record.overflow)
                     await self._move(aside, Move(self._env, record, expected_manifest, body, {}))
                 body, expected_manifest = None, ()
             await self._move(where, Move(self._env, record, expected_manifest, body, change, check))
@@ -358,10 +358,10 @@ class ClusterStore:
     async def _move(self, where: ObjectName, decide: Move) -> None:
         outcome = await self.records.mutate(where, decide, needs_inline=True)
         if outcome.certain:
-            for version in decide.left(outcome.before):
+            for version in decide.replaced_versions(outcome.before):
                 self.reaper.retire(version)
 
-    async def _written(
+    async def _rewrite_body(
         self, stored_object: StoredObject, where: ObjectName, policy: str
     ) -> tuple[BodyWriter, StoredBody | None]:
         """Rewrite a stored body in `policy` for `where`; return the writer and new body.
@@ -371,7 +371,7 @@ class ClusterStore:
         handle = await self._containers.cached(where.account, where.container)
         target_policy = self._policy(handle, policy)
         writer = BodyWriter(
-            self._env, self.blobs, target_policy, handle.range_id(where.space), self._room
+            self._env, self.blobs, target_policy, handle.range_id(where.space), self._capacity
         )
         if all(extent.policy == target_policy.id for extent in stored_object.record.manifest):
             return writer, None
@@ -398,11 +398,11 @@ class ClusterStore:
         names.check_names(where.account, where.container, where.name)
         decide = Deletion(self._env, check)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.replaced(outcome, decide.made)
-        if decide.made is None and decide.deleted is None:
+        self.reaper.replaced(outcome, decide.new_record)
+        if decide.new_record is None and decide.deleted is None:
             # The object had expired. It has now also been removed from listings.
             raise no_object(where)
-        return decide.made
+        return decide.new_record
 
     async def delete_version(
         self,
@@ -429,14 +429,14 @@ class ClusterStore:
             outcome = await self.records.supersede(where, decide)
         except NothingRemoved:
             return decide.results
-        self.reaper.replaced(outcome, decide.made)
+        self.reaper.replaced(outcome, decide.new_record)
         return decide.results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
         names.check_names(where.account, where.container, where.name)
         decide = Pruning(self._env, choose)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.replaced(outcome, decide.made)
+        self.reaper.replaced(outcome, decide.new_record)
         return decide.deleted
 
     async def expire(self, register: Register, now_us: int) -> tuple[Mutated, ObjectRecord | None]:
@@ -456,12 +456,12 @@ class ClusterStore:
     ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
         if policy is not None:
-            writer, body = await self._written(source, where, policy)
+            writer, body = await self._rewrite_body(source, where, policy)
             if body is not None:
                 return await self._copy_written(source, where, draft, check, writer, body)
         record, stamp = source.record, wire.NOTHING_NEW
         # A copy onto itself keeps the same blob references.
-        is_itself = source.where == where and not record.aside
+        is_itself = source.where == where and not record.overflow
         if not is_itself:
             await self.records.share([source])
             stamp = await self.blobs.touch(record.manifest)
@@ -482,7 +482,7 @@ class ClusterStore:
     ) -> StoredObject:
         """Commit a copy whose body was written to new blobs."""
         record = source.record
-        itself = record if source.where == where and not record.aside else None
+        itself = record if source.where == where and not record.overflow else None
         draft = draft._replace(
             size=record.size if draft.size is None else draft.size, etag=draft.etag or record.etag
         )

@@ -232,7 +232,7 @@ class Containers:
             return names.container_entry(_changed(old, change, now))
 
         outcome = await self._registers.mutate(self._register(account, container), merge)
-        await self._told(account, container, change)
+        await self._after_update(account, container, change)
         if outcome.new is None:  # An earlier attempt of this request took effect.
             if not outcome.before.exists:
                 return True  # The container has been deleted since.
@@ -244,7 +244,7 @@ class Containers:
         names.check_names(account, container)
         stored = await self._registers.read(self._register(account, container))
         if not stored.exists:
-            self.forget(account, container)
+            self.evict(account, container)
             raise _no_container(container)
         handle = Handle(names.decode_container(stored.record), stored.ballot)
         if len(self._cache) >= CACHE_MAX:
@@ -254,16 +254,16 @@ class Containers:
 
     async def cached(self, account: str, container: str) -> Handle:
         """Return the container's handle, at most CACHE_S old."""
-        return self.known(account, container) or await self.read(account, container)
+        return self.peek(account, container) or await self.read(account, container)
 
-    def known(self, account: str, container: str) -> Handle | None:
+    def peek(self, account: str, container: str) -> Handle | None:
         """Return the cached handle if it is younger than CACHE_S, otherwise None."""
         entry = self._cache.get((account, container))
         if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < CACHE_S:
             return entry[1]
         return None
 
-    def forget(self, account: str, container: str) -> None:
+    def evict(self, account: str, container: str) -> None:
         """Drop a cached record."""
         self._cache.pop((account, container), None)
 
@@ -286,15 +286,15 @@ class Containers:
             )
 
         await self._registers.mutate(self._register(account, container), merge)
-        await self._told(account, container, change)
+        await self._after_update(account, container, change)
 
-    async def _told(self, account: str, container: str, change: AttributeChange) -> None:
+    async def _after_update(self, account: str, container: str, change: AttributeChange) -> None:
         """Evict the cached record, and fence the range if BINDING attributes changed.
 
         Other proxies may briefly cache the old attributes, which could lose an object. The fence
         rejects their writes as stale, so they read the record again.
         """
-        self.forget(account, container)
+        self.evict(account, container)
         if not BINDING.isdisjoint(change) and "versions-unfenced" not in self._broken:
             handle = await self.read(account, container)
             with contextlib.suppress(Stale):  # The range is already fenced at a later stage.
@@ -321,7 +321,7 @@ class Containers:
                 continue
             except _Changed:
                 continue
-            self.forget(account, container)
+            self.evict(account, container)
             return left
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
@@ -377,7 +377,7 @@ class Containers:
             return names.container_entry(msgspec.structs.replace(old, stage=stage))
 
         await self._registers.mutate(self._register(account, container), lift)
-        self.forget(account, container)
+        self.evict(account, container)
 
     async def at_stage(
         self, account: str, container: str, use: Callable[[Handle], Awaitable[T]]

@@ -66,7 +66,7 @@ class VersionDelete(NamedTuple):
     bypass_lock: bool = False
 
 
-class Near(Protocol):
+class LocalReader(Protocol):
     """A body that can be read locally, without calling a device."""
 
     @property
@@ -217,11 +217,11 @@ class Store(Protocol):
         """
         ...
 
-    def near(self, stored_object: StoredObject) -> Near | None:
+    def local_reader(self, stored_object: StoredObject) -> LocalReader | None:
         """Return a local reader if the body is known to be in this machine's memory."""
         ...
 
-    async def read_stretches(
+    async def read_byte_ranges(
         self, ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
         """Read many small (object, start, length) ranges in one batch.

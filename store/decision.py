@@ -24,7 +24,7 @@ from store.versions import ENABLED, NULL
 def existing_object(stored: Stored, env: Env) -> ObjectRecord | None:
     """Return a register's current object, or None if it is deleted or expired."""
     record = stored_record(stored)
-    return None if record is None or is_over(record, env.wall_us()) else record
+    return None if record is None or is_deleted_or_expired(record, env.wall_us()) else record
 
 
 def stored_record(stored: Stored) -> ObjectRecord | None:
@@ -32,14 +32,16 @@ def stored_record(stored: Stored) -> ObjectRecord | None:
     return names.decode_object(stored.record) if stored.exists else None
 
 
-def is_over(record: ObjectRecord, now_us: int) -> bool:
+def is_deleted_or_expired(record: ObjectRecord, now_us: int) -> bool:
     """Return True if the record is a delete marker, or has expired and is unlocked."""
     if not record.expires_s:
         return record.is_marker
     return record.expired(now_us) and not object_lock.is_locked(record.attributes, now_us)
 
 
-def living(record: ObjectRecord | None, now_us: int, versioning: str = "") -> list[ObjectRecord]:
+def live_versions(
+    record: ObjectRecord | None, now_us: int, versioning: str = ""
+) -> list[ObjectRecord]:
     """Return all accessible versions, newest first.
 
     Expiry applies only to the current version, so older versions are unaffected.
@@ -48,7 +50,7 @@ def living(record: ObjectRecord | None, now_us: int, versioning: str = "") -> li
     if (
         history
         and versions.is_removed_by_expiry(history[0], versioning)
-        and is_over(history[0], now_us)
+        and is_deleted_or_expired(history[0], now_us)
     ):
         return history[1:]
     return history
@@ -73,7 +75,7 @@ class LongVersion(Refused):
         self.record = record
 
 
-class VersionAside(Refused):
+class OverflowNeeded(Refused):
     """Signal that the overflow record of the new current version must be fetched."""
 
     def __init__(self, name: str) -> None:
@@ -113,23 +115,23 @@ class Succession(ABC):
         self._env = env
         self._check = check
         self._now_us = env.wall_us()
-        self.begun_us = self._now_us  # Start of a default retention period.
+        self.retention_start_us = self._now_us  # Start of a default retention period.
         self._nonce = b""  # Random part of a new version ID.
         self.location: tuple[str, str] | None = None  # Account and container.
         self.versioning = ""
         self._long_bytes = versions.LONG_BYTES
         self._container: Mapping[str, str] = {}
         self.moved: dict[bytes, Written] = {}
-        self.aside: dict[bytes, str] = {}
+        self.overflow_names: dict[bytes, str] = {}
         self.fetched: dict[str, tuple[ObjectRecord, int]] = {}
         self.certain_us: int | None = None
-        self.made: ObjectRecord | None = None
+        self.new_record: ObjectRecord | None = None
 
     @abstractmethod
     def __call__(self, current: Stored) -> NewRecord | None:
         """Return the new record, or None to keep the current one. Raise to reject."""
 
-    def under(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
+    def set_container(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
         """Set the container's versioning state and attributes.
 
         Older versions longer than `long_bytes` move to overflow records.
@@ -146,7 +148,7 @@ class Succession(ABC):
                 raise TimeNeeded
             object_lock.check_removal(version.attributes, self.certain_us, bypass=bypass)
 
-    def _may_go(self, version: ObjectRecord) -> bool:
+    def _is_removable(self, version: ObjectRecord) -> bool:
         """Return True if no lock protects the version. May raise TimeNeeded."""
         try:
             self._check_removal(version)
@@ -159,7 +161,7 @@ class Succession(ABC):
     def _later_than(self, before: ObjectRecord | None) -> int:
         return self._now_us if before is None else max(self._now_us, before.modified_us + 1)
 
-    def _above(
+    def _entry_with_history(
         self, new: ObjectRecord, before: ObjectRecord | None, inline: bytes, *, stamp: int
     ) -> NewRecord:
         """Return the register entry for a new version or marker and the older versions.
@@ -174,17 +176,17 @@ class Succession(ABC):
         if (
             before is not None
             and versions.is_removed_by_expiry(before, self.versioning)
-            and is_over(before, self._now_us)
+            and is_deleted_or_expired(before, self._now_us)
         ):
-            expired = versions.alone(before)
-            if self._may_go(expired):
+            expired = versions.without_history(before)
+            if self._is_removable(expired):
                 before = versions.without(before, expired)
         if version_id == NULL:
             for version in versions.history(before):
                 if version.version_id == NULL:
                     self._check_removal(version)
         if before is not None and (version_id != NULL or before.version_id != NULL):
-            if before.body_size and not before.manifest and not before.aside:
+            if before.body_size and not before.manifest and not before.overflow:
                 if inline not in self.moved:
                     raise InlineBody(inline)
                 written = self.moved[inline]
@@ -199,8 +201,8 @@ class Succession(ABC):
                 if with_shared is not None:
                     before, new = with_shared, replace(new, shared=True, borrowed=False)
             before = self._short(before)
-        self.made = versions.above(new, before, version_id)
-        return names.object_entry(self.made, b"", stamp=stamp)
+        self.new_record = versions.push_version(new, before, version_id)
+        return names.object_entry(self.new_record, b"", stamp=stamp)
 
     def _short(self, before: ObjectRecord) -> ObjectRecord:
         """Strip the long fields from a version that is about to become an older one.
@@ -208,48 +210,50 @@ class Succession(ABC):
         Raises:
             LongVersion: Its overflow record has not been written yet.
         """
-        alone = versions.alone(before)
-        if alone.aside or alone.is_marker:
+        alone = versions.without_history(before)
+        if alone.overflow or alone.is_marker:
             return before
         packed = names.encode_object(alone)
         has_many = before.versions is not None and before.versions.older_count >= versions.MANY
         if len(packed) <= (self._long_bytes // 8 if has_many else self._long_bytes):
             return before
-        if packed not in self.aside:
+        if packed not in self.overflow_names:
             raise LongVersion(alone)
-        return versions.put_aside(before, self.aside[packed])
+        return versions.strip_overflow(before, self.overflow_names[packed])
 
     def _without(
         self, history: list[ObjectRecord], removed: set[bytes], inline: bytes
     ) -> NewRecord:
-        """Return the entry for `history` without the `removed` ids. Raises VersionAside."""
+        """Return the entry for `history` without the `removed` ids. Raises OverflowNeeded."""
         if NULL in removed:
             history = version_order.flag_null_position(history)
         remaining = [version for version in history if version.version_id not in removed]
-        return self._left(remaining, b"" if history[0].version_id in removed else inline)
+        return self._entry_for_remaining(
+            remaining, b"" if history[0].version_id in removed else inline
+        )
 
-    def _left(self, remaining: list[ObjectRecord], inline: bytes) -> NewRecord:
+    def _entry_for_remaining(self, remaining: list[ObjectRecord], inline: bytes) -> NewRecord:
         """Return the entry for the remaining versions, restoring the newest in full.
 
         Raises:
-            VersionAside: The newest version's overflow record has not been fetched.
+            OverflowNeeded: The newest version's overflow record has not been fetched.
         """
         stamp = wire.NOTHING_NEW
-        if remaining and remaining[0].aside:
-            name = remaining[0].aside
+        if remaining and remaining[0].overflow:
+            name = remaining[0].overflow
             if name not in self.fetched:
-                raise VersionAside(name)
+                raise OverflowNeeded(name)
             rest, stamp = self.fetched[name]
             newest = versions.merge_overflow(remaining[0], rest)
-            version_info = replace(newest.versions or Versions(NULL), aside="")
+            version_info = replace(newest.versions or Versions(NULL), overflow="")
             remaining = [
                 replace(newest, versions=version_info, shared=True, borrowed=False),
                 *remaining[1:],
             ]
-        self.made = versions.joined(remaining)
-        if self.made is None:
+        self.new_record = versions.joined(remaining)
+        if self.new_record is None:
             return NewRecord(envelope.NIL)
-        return names.object_entry(self.made, inline, stamp=stamp)
+        return names.object_entry(self.new_record, inline, stamp=stamp)
 
 
 class Decision(Succession):
@@ -276,12 +280,14 @@ class Decision(Succession):
         self.body = body
         self._owning = (shared and bool(body.manifest), borrowed)
         self._source = source
-        self.made: ObjectRecord
+        self.new_record: ObjectRecord
 
     def __call__(self, current: Stored) -> NewRecord:
         """Return the new record. Exceptions from `check` propagate."""
         before = stored_record(current)
-        old = None if before is None or is_over(before, self._env.wall_us()) else before
+        old = (
+            None if before is None or is_deleted_or_expired(before, self._env.wall_us()) else before
+        )
         if self._source is not None:
             self._check_source(self._source, before, old)
         if self._check is not None:
@@ -289,11 +295,13 @@ class Decision(Succession):
         draft, body = self._draft, self.body
         attributes = draft.attributes
         if self.versioning:
-            attributes = object_lock.with_default(attributes, self._container, self.begun_us)
+            attributes = object_lock.with_default(
+                attributes, self._container, self.retention_start_us
+            )
         shared, borrowed = self._owning
         if old is not None and body.manifest and old.manifest == body.manifest:
             shared, borrowed = old.shared, old.borrowed
-        self.made = ObjectRecord(
+        self.new_record = ObjectRecord(
             self._later_than(before if self.versioning else old),
             body.size if draft.size is None else draft.size,
             draft.etag or body.md5,
@@ -309,9 +317,11 @@ class Decision(Succession):
             expires_in=self.location if draft.expires_s else None,
         )
         if self.versioning:
-            entry = self._above(self.made, before, current.inline, stamp=body.stamp)
+            entry = self._entry_with_history(
+                self.new_record, before, current.inline, stamp=body.stamp
+            )
             return entry._replace(inline=body.inline)
-        return names.object_entry(self.made, body.inline, stamp=body.stamp)
+        return names.object_entry(self.new_record, body.inline, stamp=body.stamp)
 
     def _check_source(
         self, source: ObjectRecord, before: ObjectRecord | None, old: ObjectRecord | None
@@ -342,17 +352,19 @@ class Deletion(Succession):
             NotFound: There is no object and versioning is off.
         """
         before = stored_record(current)
-        old = None if before is None or is_over(before, self._env.wall_us()) else before
+        old = (
+            None if before is None or is_deleted_or_expired(before, self._env.wall_us()) else before
+        )
         if self._check is not None:
             self._check(old)
         self.deleted = old
         if self.versioning:
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(before), 0, "", "", {}, (), 0, versions=marker)
-            return self._above(new, before, current.inline, stamp=wire.NOTHING_NEW)
+            return self._entry_with_history(new, before, current.inline, stamp=wire.NOTHING_NEW)
         if before is None:
             raise NotFound("NoSuchObject", "there is no such object")
-        self.made = None
+        self.new_record = None
         return NewRecord(envelope.NIL)
 
 
@@ -418,7 +430,7 @@ class Pruning(Succession):
         history = versions.history(before)
         chosen = set(map(id, self._choose(history)))
         self.deleted = [
-            version for version in history if id(version) in chosen and self._may_go(version)
+            version for version in history if id(version) in chosen and self._is_removable(version)
         ]
         if self.deleted and self.deleted[0] is history[0] and len(self.deleted) < len(history):
             del self.deleted[0]  # Otherwise an older version would become current.
@@ -455,13 +467,17 @@ class Expiry(Succession):
             raise PreconditionFailed("NotExpired", "a newer version does not expire yet")
         if not versions.is_removed_by_expiry(record, self._versioning_of(record)):
             # The expirer does not know where to write an overflow record.
-            self.under(ENABLED, {}, sys.maxsize)
+            self.set_container(ENABLED, {}, sys.maxsize)
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(record), 0, "", "", {}, (), 0, versions=marker)
             older = replace(record, expires_s=0, expires_in=None)
-            return self._above(new, older, current.inline, stamp=wire.NOTHING_NEW)
-        self.made = versions.ended(record, self._now_us)
-        return NewRecord(envelope.NIL) if self.made is None else names.object_entry(self.made, b"")
+            return self._entry_with_history(new, older, current.inline, stamp=wire.NOTHING_NEW)
+        self.new_record = versions.ended(record, self._now_us)
+        return (
+            NewRecord(envelope.NIL)
+            if self.new_record is None
+            else names.object_entry(self.new_record, b"")
+        )
 
     def _versioning_of(self, record: ObjectRecord) -> str:
         if record.version_id != NULL:
@@ -477,7 +493,7 @@ class Expiry(Succession):
 
 def _comparable(version: ObjectRecord) -> ObjectRecord:
     """Return a version without its history and sharing flags, which may change."""
-    return replace(versions.alone(version), shared=False, borrowed=False)
+    return replace(versions.without_history(version), shared=False, borrowed=False)
 
 
 def no_version() -> NotFound:

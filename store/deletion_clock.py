@@ -21,8 +21,8 @@ from store.registers import Registers
 
 log = logging.getLogger("ringstack.expirer")
 
-NOTE = Register(xxhash.xxh3_128_digest(b"certain time"), b"note", 0)
-NOTE_EVERY_US = 600 * SECOND_US
+TIME_REGISTER = Register(xxhash.xxh3_128_digest(b"certain time"), b"note", 0)
+STORE_EVERY_US = 600 * SECOND_US
 
 
 class CertainTime:
@@ -32,7 +32,7 @@ class CertainTime:
         self._env = env
         self._registers = registers
         self._clock: JumpSafeClock | None = None
-        self._noted_us = 0
+        self._stored_us = 0
         self._least_us = 0  # The latest confirmed time minus the monotonic clock at that moment.
 
     async def now_us(self) -> int:
@@ -43,14 +43,14 @@ class CertainTime:
         """
         wall_us, steady_s = self._env.wall_us(), asyncio.get_running_loop().time()
         if self._clock is None:
-            self._noted_us = _noted_us(await self._registers.read(NOTE))
-            self._least_us = self._noted_us - int(steady_s * SECOND_US)
-            is_near = not self._noted_us or wall_us - self._noted_us < LASTING_S * SECOND_US
-            self._clock = JumpSafeClock(wall_us if is_near else self._noted_us, steady_s)
+            self._stored_us = _stored_time_us(await self._registers.read(TIME_REGISTER))
+            self._least_us = self._stored_us - int(steady_s * SECOND_US)
+            is_near = not self._stored_us or wall_us - self._stored_us < LASTING_S * SECOND_US
+            self._clock = JumpSafeClock(wall_us if is_near else self._stored_us, steady_s)
         now_us = self._clock.read_us(wall_us, steady_s)
         self._least_us = max(self._least_us, now_us - int(steady_s * SECOND_US))
-        if now_us - self._noted_us >= NOTE_EVERY_US:
-            await self._note(now_us)
+        if now_us - self._stored_us >= STORE_EVERY_US:
+            await self._store_time(now_us)
         return now_us
 
     async def least_us(self) -> int:
@@ -64,18 +64,18 @@ class CertainTime:
         now_us = await self.now_us()
         return max(now_us, self._least_us + int(asyncio.get_running_loop().time() * SECOND_US))
 
-    async def _note(self, now_us: int) -> None:
+    async def _store_time(self, now_us: int) -> None:
         entry = names.object_entry(ObjectRecord(now_us, 0, "", "", {}, (), 0), b"")
 
         def later(stored: Stored) -> NewRecord | None:
-            return entry if _noted_us(stored) < now_us else None
+            return entry if _stored_time_us(stored) < now_us else None
 
-        self._noted_us = now_us  # After a failure, retry only when the next update is due.
+        self._stored_us = now_us  # After a failure, retry only when the next update is due.
         try:
-            await self._registers.mutate(NOTE, later)
+            await self._registers.mutate(TIME_REGISTER, later)
         except RingstackError as error:
             log.info("could not record the current time: %s", error.message)
 
 
-def _noted_us(stored: Stored) -> int:
+def _stored_time_us(stored: Stored) -> int:
     return names.decode_object(stored.record).modified_us if stored.exists else 0

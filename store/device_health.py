@@ -22,7 +22,7 @@ class DeviceHealth:
         """Record that the device did not respond in time."""
         self._until_s[device] = now_s + SLOW_FOR_S
 
-    def answered(self, device: int) -> None:
+    def mark_responsive(self, device: int) -> None:
         """Record that the device responded, so it no longer counts as slow."""
         self._until_s.pop(device, None)
 

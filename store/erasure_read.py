@@ -23,7 +23,7 @@ from store.record import Extent
 WHOLE_PIECE = 1 << 40  # A length larger than any piece.
 
 
-def reluctance(slowness: DeviceHealth, target: Target) -> tuple[bool, bool]:
+def preference_key(slowness: DeviceHealth, target: Target) -> tuple[bool, bool]:
     """Return a sort key that puts connected devices first, then responsive ones."""
     now_s = asyncio.get_running_loop().time()
     return not target.bulk.up, slowness.slow(target.device, now_s)
@@ -67,7 +67,7 @@ class CodedReader:
         if len(numbers) >= policy.data:
             return None
         primaries = self._cluster.blob_targets(extent.blob, policy)
-        if any(any(reluctance(self._slowness, primaries[number])) for number in numbers):
+        if any(any(preference_key(self._slowness, primaries[number])) for number in numbers):
             return None
         reads = []
         for number in numbers:
@@ -129,65 +129,65 @@ class _Gathering:
         self._blob = blob
         self._placement = cluster.placement
         self._primaries = self._placement.blob_targets(blob, policy)
-        self._asking: dict[asyncio.Task[bytes], int] = {}
+        self._requests: dict[asyncio.Task[bytes], int] = {}
         self._late: set[asyncio.Task[bytes]] = set()
-        self._found: dict[int, bytes] = {}
+        self._fragments: dict[int, bytes] = {}
         self._is_corrupt = False
 
     async def run(self, last: Container[int]) -> dict[int, bytes]:
         homes = self._primaries
         numbers = sorted(
             range(self._policy.width),
-            key=lambda n: (n in last, *reluctance(self._slowness, homes[n]), n),
+            key=lambda n: (n in last, *preference_key(self._slowness, homes[n]), n),
         )
         try:
             await self._collect(iter(numbers), home=True)
             if self._missing:
-                rest = [number for number in numbers if number not in self._found]
+                rest = [number for number in numbers if number not in self._fragments]
                 await self._collect(iter(rest), home=False)
         finally:
-            for task in self._asking:
+            for task in self._requests:
                 task.cancel()
         if self._missing:
             raise no_copy(is_corrupt=self._is_corrupt)
-        return self._found
+        return self._fragments
 
     @property
     def _missing(self) -> int:
-        return max(0, self._policy.data - len(self._found))
+        return max(0, self._policy.data - len(self._fragments))
 
     async def _collect(self, numbers: Iterator[int], *, home: bool) -> None:
         """Request fragments until there are enough, replacing failed or slow requests."""
-        self._request_fragments(itertools.islice(numbers, self._unasked), home=home)
-        while self._missing and self._asking:
+        self._request_fragments(itertools.islice(numbers, self._unrequested), home=home)
+        while self._missing and self._requests:
             await asyncio.wait(
-                self._asking, timeout=self._hedge_s, return_when=asyncio.FIRST_COMPLETED
+                self._requests, timeout=self._hedge_s, return_when=asyncio.FIRST_COMPLETED
             )
-            ended = [task for task in self._asking if task.done()]
+            ended = [task for task in self._requests if task.done()]
             for task in ended:
-                self._take(self._asking.pop(task), task)
+                self._record_result(self._requests.pop(task), task)
             if not ended:
-                self._late.update(self._asking)
+                self._late.update(self._requests)
             # Request one more for each failure, or one if nothing arrived in time.
-            following = list(itertools.islice(numbers, self._unasked if ended else 1))
-            if home and not following and self._asking.keys() <= self._late:
+            following = list(itertools.islice(numbers, self._unrequested if ended else 1))
+            if home and not following and self._requests.keys() <= self._late:
                 return  # Pending requests may still complete while the handoffs are searched.
             self._request_fragments(iter(following), home=home)
 
     @property
-    def _unasked(self) -> int:
+    def _unrequested(self) -> int:
         """Number of missing fragments not covered by a request that is still on time."""
-        return max(0, self._missing - len(self._asking.keys() - self._late))
+        return max(0, self._missing - len(self._requests.keys() - self._late))
 
     def _request_fragments(self, numbers: Iterator[int], *, home: bool) -> None:
         for number in numbers:
             work = self._fragment(number, home=home)
-            self._asking[asyncio.get_running_loop().create_task(work)] = number
+            self._requests[asyncio.get_running_loop().create_task(work)] = number
 
-    def _take(self, number: int, task: asyncio.Task[bytes]) -> None:
+    def _record_result(self, number: int, task: asyncio.Task[bytes]) -> None:
         error = task.exception()
         if error is None:
-            self._found[number] = task.result()
+            self._fragments[number] = task.result()
         elif isinstance(error, (Corrupt, Unavailable)):
             self._is_corrupt |= isinstance(error, Corrupt)
         else:

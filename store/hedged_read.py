@@ -75,22 +75,22 @@ class HedgedRead:
                 self._expire()
             return
         self._open += 1
-        self._timer = self._loop.call_later(self._hedge_s, self._late, target)
+        self._timer = self._loop.call_later(self._hedge_s, self._on_slow, target)
 
         def reply(frame: Frame) -> None:
-            self._answered(target, frame)
+            self._on_reply(target, frame)
 
         number = target.bulk.call(wire.GET_BLOB, target.device, self._head, b"", reply)
         self._calls.append((target, number))
 
-    def _late(self, target: Target) -> None:
+    def _on_slow(self, target: Target) -> None:
         """Mark the device as slow and try the next replica concurrently."""
         self._slowness.mark_slow(target.device, self._loop.time())
         self._try_next()
 
-    def _answered(self, target: Target, frame: Frame) -> None:
+    def _on_reply(self, target: Target, frame: Frame) -> None:
         self._open -= 1
-        self._slowness.answered(target.device)
+        self._slowness.mark_responsive(target.device)
         if self._future.done():
             return
         if frame.status == wire.OK and self._verifies(frame):

@@ -13,15 +13,15 @@ class KeyedLock:
     def __init__(self) -> None:
         self._queues: dict[Hashable, deque[asyncio.Future[None]]] = {}
 
-    def turn(self, key: Hashable, timeout_s: float) -> Turn:
+    def hold(self, key: Hashable, timeout_s: float) -> KeyGuard:
         """Return an async context manager that holds the key.
 
         Entering it raises TimeoutError if the key is not acquired in time.
         """
-        return Turn(self, key, timeout_s)
+        return KeyGuard(self, key, timeout_s)
 
-    async def enter(self, key: Hashable, timeout_s: float) -> None:
-        """Acquire the key. Release it with `leave`."""
+    async def acquire(self, key: Hashable, timeout_s: float) -> None:
+        """Acquire the key. Release it with `release`."""
         queue = self._queues.get(key)
         if queue is None:
             self._queues[key] = deque()
@@ -36,12 +36,12 @@ class KeyedLock:
                 await ticket
         except BaseException:
             if ticket.done() and not ticket.cancelled():
-                self.leave(
+                self.release(
                     next(key for key, other_queue in self._queues.items() if other_queue is queue)
                 )
             raise
 
-    def leave(self, key: Hashable) -> None:
+    def release(self, key: Hashable) -> None:
         """Release the key to the next waiter."""
         queue = self._queues[key]
         while queue:
@@ -52,21 +52,21 @@ class KeyedLock:
         del self._queues[key]
 
 
-class Turn:
+class KeyGuard:
     """Context manager for one hold of a key.
 
     It is a class for speed, because every register mutation uses it.
     """
 
-    __slots__ = ("_gate", "_key", "_timeout_s")
+    __slots__ = ("_key", "_lock", "_timeout_s")
 
     def __init__(self, gate: KeyedLock, key: Hashable, timeout_s: float) -> None:
-        self._gate = gate
+        self._lock = gate
         self._key = key
         self._timeout_s = timeout_s
 
     async def __aenter__(self) -> None:
-        await self._gate.enter(self._key, self._timeout_s)
+        await self._lock.acquire(self._key, self._timeout_s)
 
     async def __aexit__(self, *_: object) -> None:
-        self._gate.leave(self._key)
+        self._lock.release(self._key)

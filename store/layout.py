@@ -4,7 +4,7 @@
 - Erasure-coded: fragment n is on the n-th device.
 
 If its fragments would be smaller than FRAGMENT_BYTES_MIN, a stripe is not worth k reads and k+m
-records. It is stored as m+1 full copies (piece WHOLE) on the partition's first devices, which
+records. It is stored as m+1 full copies (piece FULL_COPY) on the partition's first devices, which
 tolerates the same number of device losses. The stripe length determines the layout, so a blob's
 layout never changes.
 """
@@ -18,7 +18,7 @@ from core.limits import KIB
 from ring.policy import Policy
 
 # Piece number of a full copy under an erasure-coded policy. Fragment numbers are lower.
-WHOLE = 64
+FULL_COPY = 64
 FRAGMENT_BYTES_MIN = 8 * KIB
 
 
@@ -43,10 +43,10 @@ class Layout(NamedTuple):
 
 def layout_of(policy: Policy, total: int) -> Layout:
     """Return the layout of a stripe of `total` bytes."""
-    return layout_for(policy, whole=total <= whole_bytes_max(policy))
+    return layout_for(policy, whole=total <= full_copy_bytes_max(policy))
 
 
-def whole_bytes_max(policy: Policy) -> int:
+def full_copy_bytes_max(policy: Policy) -> int:
     """Return the longest stripe that an erasure-coded policy stores as full copies."""
     return policy.data * FRAGMENT_BYTES_MIN if policy.kind == "erasure" else 0
 
@@ -58,7 +58,7 @@ def layout_for(policy: Policy, *, whole: bool) -> Layout:
         return Layout((0,) * policy.replicas, policy.replicas // 2 + 1, 1)
     if whole:
         copies = policy.parity + 1
-        return Layout((WHOLE,) * copies, copies // 2 + 1, 1)
+        return Layout((FULL_COPY,) * copies, copies // 2 + 1, 1)
     needed = policy.data + (1 if policy.parity > 1 else 0)
     return Layout(tuple(range(policy.width)), needed, policy.data)
 
@@ -72,4 +72,4 @@ def layouts_of(policy: Policy) -> tuple[Layout, ...]:
 
 def layout_with(policy: Policy, piece: int) -> Layout:
     """Return the layout that uses the given piece number."""
-    return layout_for(policy, whole=piece == WHOLE)
+    return layout_for(policy, whole=piece == FULL_COPY)

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from core.env import Env, SharedFile
 
 FILES_MAX = 256
-LOOK_S = 3.0  # Interval between checks for deleted files.
+CHECK_S = 3.0  # Interval between checks for deleted files.
 
 
 class SharedFiles:
@@ -38,16 +38,16 @@ class SharedFiles:
         if len(self._files) > FILES_MAX:
             self._files.popitem(last=False)[1].close()
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._close_deleted)
         return file
 
-    def _look(self) -> None:
+    def _close_deleted(self) -> None:
         """Close deleted files, and schedule another check while any file is open."""
         for path in [path for path, file in self._files.items() if file.removed]:
             self._files.pop(path).close()
         self._timer = None
         if self._files:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._close_deleted)
 
     def close(self) -> None:
         """Close all files."""

@@ -23,14 +23,14 @@ Key = tuple[bytes, int]  # Blob ID and piece number.
 T = TypeVar("T")
 
 
-class NearPiece:
+class LocalPiece:
     """A local piece with a known location. `lost` is set if it is missing or corrupt."""
 
-    __slots__ = ("_block_bytes", "_files", "_place", "lost")
+    __slots__ = ("_block_bytes", "_files", "_location", "lost")
 
     def __init__(self, files: SharedFiles, location: wire.BlobLocation) -> None:
         self._files = files
-        self._place = location
+        self._location = location
         self._block_bytes = block_bytes_of(location.size, location.sums)
         self.lost = False
 
@@ -41,7 +41,7 @@ class NearPiece:
         blocks are read straight into `target`, because 1 MiB written in small pieces needs 256
         calls.
         """
-        location, block_bytes, length = self._place, self._block_bytes, len(target)
+        location, block_bytes, length = self._location, self._block_bytes, len(target)
         end = start + length
         if end > location.size:
             return False
@@ -62,38 +62,38 @@ class NearPiece:
         return not self.lost
 
 
-class NearPieces:
+class LocalPieces:
     """Reader that accesses local blob pieces directly where possible."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._files = cluster.files
         self._read_once: OrderedDict[Key, None] = OrderedDict()
-        self._places: OrderedDict[Key, NearPiece] = OrderedDict()
+        self._located: OrderedDict[Key, LocalPiece] = OrderedDict()
 
-    def find(self, blob: bytes, piece: int) -> NearPiece | None:
+    def find(self, blob: bytes, piece: int) -> LocalPiece | None:
         """Return the piece if its location is known, otherwise None."""
-        return self._places.get((blob, piece))
+        return self._located.get((blob, piece))
 
     def read(self, blob: bytes, piece: int, start: int, length: int) -> memoryview | None:
         """Return verified bytes [start, start+length), or None if a device is needed."""
-        local_piece = self._places.get((blob, piece))
+        local_piece = self._located.get((blob, piece))
         if local_piece is None:
             return None
         data = bytearray(length)
         if local_piece.fill(start, data):
             return memoryview(data)
         if local_piece.lost:
-            del self._places[blob, piece]
+            del self._located[blob, piece]
         return None
 
-    def asked(self, blob: bytes, piece: int, targets: Iterable[Target]) -> None:
+    def record_remote_read(self, blob: bytes, piece: int, targets: Iterable[Target]) -> None:
         """Record a device read of a piece, and request its location on the second one.
 
         The first local device in `targets` is used. The data it reads will be in the page cache,
         unlike another replica's file.
         """
         key = (blob, piece)
-        if key in self._places:
+        if key in self._located:
             return
         if key not in self._read_once:
             _put_bounded(self._read_once, key, None)
@@ -106,11 +106,13 @@ class NearPieces:
         def reply(frame: Frame) -> None:
             if frame.status == wire.OK:
                 _put_bounded(
-                    self._places, key, NearPiece(self._files, wire.decode_blob_place(frame.head))
+                    self._located,
+                    key,
+                    LocalPiece(self._files, wire.decode_blob_location(frame.head)),
                 )
 
         call = wire.encode(wire.LocateBlob(blob, piece))
-        target.link.call(wire.PLACE_BLOB, target.device, call, b"", reply)
+        target.link.call(wire.LOCATE_BLOB, target.device, call, b"", reply)
 
 
 def _put_bounded(cache: OrderedDict[Key, T], key: Key, value: T) -> None:

@@ -27,7 +27,7 @@ from store.record import (
 from store.register_types import NewRecord
 
 PACKED_EXTENTS = 20_000
-PART_LOOK_S = 86_400  # Delay before checking whether a part's owner still exists.
+PART_CHECK_S = 86_400  # Delay before checking whether a part's owner still exists.
 # Size limit for a container's listing entry to include all its attributes.
 LISTED_BYTES_MAX = 4096
 SHORT_CHARS = 256
@@ -95,14 +95,14 @@ def object_entry(
         summary = version_summary(record)
     expires_s = record.expires_s
     if record.part_of is not None:
-        expires_s = record.modified_us // 1_000_000 + PART_LOOK_S
+        expires_s = record.modified_us // 1_000_000 + PART_CHECK_S
     elif expires_s:
         expires_s = object_lock.expiry_s(record.attributes, expires_s)
     entry = NewRecord(
         encode_object(record),
         encode(summary),
         inline,
-        wire.LIVE | (wire.NAMES if record.manifest else 0),
+        wire.LIVE | (wire.HAS_BLOBS if record.manifest else 0),
         record.size,
         expires_s,
         stamp,
@@ -114,7 +114,7 @@ def _with_versions(entry: NewRecord, record: ObjectRecord, versions: Versions) -
     """Add all versions' sizes and blob flags to an entry. A marker is hidden."""
     flags = wire.HIDDEN if versions.marker else wire.LIVE
     if record.manifest or versions.older_count:
-        flags |= wire.NAMES
+        flags |= wire.HAS_BLOBS
     summary = encode(version_summary(record))
     return entry._replace(summary=summary, flags=flags, size=record.size + versions.older_size)
 

@@ -28,15 +28,15 @@ from store.decision import (
     Expiry,
     InlineBody,
     LongVersion,
+    OverflowNeeded,
     Pruning,
     Removal,
     Succession,
     TimeNeeded,
-    VersionAside,
     VersioningNeeded,
     existing_object,
-    is_over,
-    living,
+    is_deleted_or_expired,
+    live_versions,
     no_version,
     source_changed,
     stored_record,
@@ -56,7 +56,7 @@ from store.registers import Registers
 log = logging.getLogger("ringstack.store")
 
 PRESERVING_MUTATIONS = (Removal, Pruning)  # Mutations that may leave the newest version unchanged.
-SHARED_AT_ONCE = 16  # Records marked concurrently as sharing their blobs.
+SHARE_CONCURRENCY = 16  # Records marked concurrently as sharing their blobs.
 
 
 class ObjectRecords:
@@ -99,7 +99,7 @@ class ObjectRecords:
         missed = ""
         while True:
             stored_object = await self._containers.at_stage(where.account, where.container, use)
-            name = stored_object.record.aside
+            name = stored_object.record.overflow
             if not name:
                 return stored_object
             try:
@@ -113,7 +113,7 @@ class ObjectRecords:
 
     def _current_version(self, where: ObjectName, stored: Stored) -> StoredObject:
         record = stored_record(stored)
-        if record is None or is_over(record, self._env.wall_us()):
+        if record is None or is_deleted_or_expired(record, self._env.wall_us()):
             if record is not None and record.is_marker:
                 raise Deleted(where, record)
             raise no_object(where)
@@ -123,7 +123,7 @@ class ObjectRecords:
         self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
     ) -> StoredObject:
         newest = stored_record(stored)
-        for version in living(newest, self._env.wall_us(), versioning):
+        for version in live_versions(newest, self._env.wall_us(), versioning):
             if version.version_id == version_id:
                 is_newest = newest is not None and newest.version_id == version_id
                 return StoredObject(
@@ -147,10 +147,10 @@ class ObjectRecords:
         async def use(handle: Handle) -> Mutated:
             versioning = versioning_of(handle, where)
             if isinstance(decide, Succession):
-                decide.under(versioning, handle.record.attributes, self._long_version_bytes)
+                decide.set_container(versioning, handle.record.attributes, self._long_version_bytes)
                 decide.location = where.account, where.container
                 if object_lock.BUCKET in handle.record.attributes:
-                    decide.begun_us = await self.time.least_us()
+                    decide.retention_start_us = await self.time.least_us()
             return await self._registers.mutate(
                 register_of(handle, where),
                 decide,
@@ -176,8 +176,8 @@ class ObjectRecords:
         self, where: ObjectName, decision: Decision, outcome: Mutated
     ) -> StoredObject:
         """Queue the replaced version's blobs for deletion, and return the new object."""
-        self._reaper.replaced(outcome, decision.made)
-        return StoredObject(where, decision.made, decision.body.inline, outcome.ballot)
+        self._reaper.replaced(outcome, decision.new_record)
+        return StoredObject(where, decision.new_record, decision.body.inline, outcome.ballot)
 
     async def supersede(
         self,
@@ -204,7 +204,7 @@ class ObjectRecords:
                 decide.certain_us = await self.lock_time_us()
             except LongVersion as long:
                 await self._write_overflow(where, decide, long.record)
-            except VersionAside as aside:
+            except OverflowNeeded as aside:
                 try:
                     await self._load_overflow(where, decide, aside.name)
                 except (
@@ -238,10 +238,10 @@ class ObjectRecords:
         overflow = msgspec.structs.replace(record, part_of=where, borrowed=True, expires_s=0)
         entry = names.object_entry(overflow, b"", stamp=stamp)
         # This mutation will have finished by then.
-        look_s = self._env.wall_us() // 1_000_000 + names.PART_LOOK_S
+        look_s = self._env.wall_us() // 1_000_000 + names.PART_CHECK_S
         entry = entry._replace(expires_s=look_s)
         await self.mutate(overflow_name_of(where, name), lambda _: entry)
-        decide.aside[names.encode_object(record)] = name
+        decide.overflow_names[names.encode_object(record)] = name
 
     async def _load_overflow(self, where: ObjectName, decide: Succession, name: str) -> None:
         """Load the overflow record of a version that is about to become the newest.
@@ -259,7 +259,9 @@ class ObjectRecords:
 
         Failures are left to the cleanup of orphaned records and to the sweep.
         """
-        if not (decide.moved or decide.aside or (outcome is not None and decide.versioning)):
+        if not (
+            decide.moved or decide.overflow_names or (outcome is not None and decide.versioning)
+        ):
             return
         try:
             await self._clean_up(where, decide, outcome)
@@ -271,10 +273,10 @@ class ObjectRecords:
     async def _clean_up(
         self, where: ObjectName, decide: Succession, outcome: Mutated | None
     ) -> None:
-        new_record = decide.made if outcome is not None else None
+        new_record = decide.new_record if outcome is not None else None
         left = versions.history(new_record)
-        live_overflow_names = {version.aside for version in left}
-        for packed, name in decide.aside.items():
+        live_overflow_names = {version.overflow for version in left}
+        for packed, name in decide.overflow_names.items():
             overflow_name = overflow_name_of(where, name)
             if name in live_overflow_names:
                 left.append(names.decode_object(packed))
@@ -287,7 +289,7 @@ class ObjectRecords:
         if outcome is None or outcome.new is None or not outcome.before.exists:
             return
         old = names.decode_object(outcome.before.record)
-        for name in versions.left_aside(old, new_record) - {""}:
+        for name in versions.unused_overflow_names(old, new_record) - {""}:
             gone = await self.mutate(
                 overflow_name_of(where, name), lambda _: NewRecord(envelope.NIL)
             )
@@ -308,7 +310,7 @@ class ObjectRecords:
 
         Return None if a lookup or another write must be awaited first.
         """
-        handle = self._containers.known(where.account, where.container)
+        handle = self._containers.peek(where.account, where.container)
         if handle is None or versioning_of(handle, where):
             return None
         register = register_of(handle, where)
@@ -317,7 +319,7 @@ class ObjectRecords:
             return None
 
         async def settle() -> StoredObject:
-            return self.finish_commit(where, decision, await self._registers.settle(sent))
+            return self.finish_commit(where, decision, await self._registers.wait_stored(sent))
 
         return settle()
 
@@ -353,11 +355,11 @@ class ObjectRecords:
             except VersioningNeeded as needed:
                 decide.container_versioning = await self._versioning_at(needed, register.stage)
                 continue
-            return outcome, decide.made
+            return outcome, decide.new_record
 
     async def _versioning_at(self, needed: VersioningNeeded, stage: int) -> str:
         """Return a container's versioning state as of `stage` or later; "" if it was deleted."""
-        handle = self._containers.known(needed.account, needed.container)
+        handle = self._containers.peek(needed.account, needed.container)
         # Enabling versioning raises the stage, so a record from an earlier stage may be outdated.
         if handle is None or handle.record.stage < stage:
             try:
@@ -386,7 +388,7 @@ class ObjectRecords:
                     raise source_changed()
                 return None if now.shared else _with_flags(current, newest, now, shared=True)
 
-            aside = source.record.aside
+            aside = source.record.overflow
             await self.mutate(
                 overflow_name_of(source.where, aside) if aside else source.where, decide
             )
@@ -398,7 +400,7 @@ class ObjectRecords:
         }
         if "names-untold" in self._broken:
             return
-        await each(unshared.values(), mark_shared, at_once=SHARED_AT_ONCE)
+        await each(unshared.values(), mark_shared, at_once=SHARE_CONCURRENCY)
 
     async def own_blobs(self, stored_object: StoredObject) -> None:
 
@@ -456,7 +458,7 @@ def _with_flags(
     assert newest is not None
     new = versions.changed(
         newest,
-        lambda candidate: versions.alone(candidate) == version,
+        lambda candidate: versions.without_history(candidate) == version,
         lambda candidate: msgspec.structs.replace(candidate, **change),
     )
     assert new is not None

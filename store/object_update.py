@@ -13,9 +13,9 @@ from store.contract import (
     Change,
 )
 from store.decision import (
+    OverflowNeeded,
     TimeNeeded,
-    VersionAside,
-    is_over,
+    is_deleted_or_expired,
     no_version,
     stored_record,
 )
@@ -56,10 +56,10 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
 
     def changed(old: ObjectRecord) -> ObjectRecord:
         rest = None
-        if old.aside:
-            if old.aside not in fetched:
-                raise VersionAside(old.aside)
-            rest = fetched[old.aside]
+        if old.overflow:
+            if old.overflow not in fetched:
+                raise OverflowNeeded(old.overflow)
+            rest = fetched[old.overflow]
             old = versions.merge_overflow(old, rest)
         draft = change(old)
         if unless_locked:
@@ -86,12 +86,12 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
             parts=draft.parts or old.parts,
         )
         result.append((new, b""))
-        return new if rest is None else versions.with_aside(new, rest)
+        return new if rest is None else versions.restrip_overflow(new, rest)
 
     def decide(current: Stored) -> NewRecord:
         newest = stored_record(current)
         if version_id is None:
-            if newest is None or is_over(newest, env.wall_us()):
+            if newest is None or is_deleted_or_expired(newest, env.wall_us()):
                 raise no_object(where)
             record: ObjectRecord | None = changed(newest)
         else:
@@ -113,7 +113,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
         except TimeNeeded:
             certain_us = await records.lock_time_us()
             continue
-        except VersionAside as aside:
+        except OverflowNeeded as aside:
             try:
                 overflow = await records.get_object(overflow_name_of(where, aside.name))
                 fetched[aside.name] = overflow.record

@@ -8,7 +8,7 @@ from core.env import Env
 from store import names, versions
 from store.body import StoredBody
 from store.contract import AttributeChange, Check
-from store.decision import living, source_changed, stored_record
+from store.decision import live_versions, source_changed, stored_record
 from store.record import Extent, ObjectRecord
 from store.register_types import NewRecord, Stored
 
@@ -45,25 +45,25 @@ class Move:
             PreconditionFailed: The version was replaced or deleted (SourceChanged).
         """
         newest = stored_record(current)
-        if not any(map(self._is_meant, living(newest, self._env.wall_us()))):
+        if not any(map(self._is_target, live_versions(newest, self._env.wall_us()))):
             raise source_changed()
         assert newest is not None
-        new = versions.changed(newest, self._is_meant, self._moved)
+        new = versions.changed(newest, self._is_target, self._moved)
         assert new is not None
         stamp = {} if self._body is None else {"stamp": self._body.stamp}
         return names.object_entry(new, current.inline, **stamp)
 
-    def left(self, before: Stored) -> list[ObjectRecord]:
+    def replaced_versions(self, before: Stored) -> list[ObjectRecord]:
         """Return the version in `before` whose blobs are now unreferenced, if any."""
         if self._body is None:
             return []
         return [
             version
             for version in versions.history(stored_record(before))
-            if self._is_meant(version)
+            if self._is_target(version)
         ]
 
-    def _is_meant(self, version: ObjectRecord) -> bool:
+    def _is_target(self, version: ObjectRecord) -> bool:
         is_same = version.version_id == self._version_id and version.manifest == self._manifest
         return is_same and not version.is_marker
 

@@ -32,7 +32,7 @@ class QuorumValue(NamedTuple):
         generation: The highest generation of the devices that hold the record.
     """
 
-    held: wire.ReplicaState
+    state: wire.ReplicaState
     body: bytes | memoryview
     confirmed: bool
     complete: bool
@@ -62,7 +62,7 @@ def fenced(replies: Mapping[int, Frame]) -> Fenced | None:
     stage = -1
     for frame in replies.values():
         if frame.status == wire.STALE:
-            stage = max(stage, stage_of(wire.decode_refusal(frame.head).ballot))
+            stage = max(stage, stage_of(wire.decode_rejection(frame.head).ballot))
     return Fenced(stage) if stage >= 0 else None
 
 
@@ -84,7 +84,7 @@ def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
     full = False
     for frame in replies.values():
         if frame.status == wire.REFUSED:
-            above = max(above, wire.decode_refusal(frame.head).ballot)
+            above = max(above, wire.decode_rejection(frame.head).ballot)
         elif frame.status == wire.FULL:
             full = True
         elif frame.status != wire.OK:
@@ -116,7 +116,7 @@ def evaluate_replies(
     for position, frame in replies.items():
         if frame.status != wire.OK:
             continue
-        state = wire.decode_held(frame.head)
+        state = wire.decode_replica_state(frame.head)
         floor = max(floor, state.floor)
         if best is None or state.ballot > best.ballot:
             best, body, complete, same, generation = state, b"", False, [], 0
@@ -136,7 +136,7 @@ def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
     that it holds.
     """
     floors = {
-        position: wire.decode_held(frame.head).floor or ZERO
+        position: wire.decode_replica_state(frame.head).floor or ZERO
         for position, frame in replies.items()
         if frame.status == wire.OK
     }
@@ -157,27 +157,27 @@ def _carries(frame: Frame, state: wire.ReplicaState, want: int) -> bool:
     return len(frame.body) < total or wire.digest_of(frame.body) == state.digest
 
 
-class ReadJudge:
+class ReadEvaluator:
     """Incremental evaluator of read responses. `last` is the latest result."""
 
-    __slots__ = ("_judged", "_majority", "_wants", "last")
+    __slots__ = ("_evaluated", "_majority", "_wants", "last")
 
     def __init__(self, majority: Majority, wants: Mapping[int, int]) -> None:
         self._majority = majority
         self._wants = wants
-        self._judged = 0
+        self._evaluated = 0
         self.last: QuorumValue | Blocked | Fenced | None = None
 
-    def settled(self, replies: Mapping[int, Frame]) -> bool:
+    def is_decided(self, replies: Mapping[int, Frame]) -> bool:
         """Return True once a majority holds the highest record and its body is here."""
         if not self._majority.granted(replies) or misplaced(replies):
             return False
-        judged = self.judge(replies)
+        judged = self.evaluate(replies)
         return isinstance(judged, QuorumValue) and judged.confirmed and judged.complete
 
-    def judge(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
+    def evaluate(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
         """Evaluate the responses so far. Raise Moved if the range has moved."""
-        if self.last is None or self._judged != len(replies):
+        if self.last is None or self._evaluated != len(replies):
             self.last = evaluate_replies(replies, self._majority, self._wants)
-            self._judged = len(replies)
+            self._evaluated = len(replies)
         return self.last

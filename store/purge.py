@@ -29,8 +29,8 @@ from store.registers import Registers
 log = logging.getLogger("ringstack.store")
 
 DELETED_RANGE = xxhash.xxh3_128_digest(b"deleted containers")
-NOTE_S = 600  # Long enough for the deletion to have finished or failed, despite clock skew.
-AT_ONCE = 16
+RESUME_AFTER_S = 600  # Long enough for the deletion to have finished or failed, despite clock skew.
+CONCURRENCY = 16
 
 
 class Purge:
@@ -45,7 +45,9 @@ class Purge:
         self._reaper = reaper
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def promise(self, account: str, container: str, handle: Handle, now_us: int) -> bool:
+    async def record_intent(
+        self, account: str, container: str, handle: Handle, now_us: int
+    ) -> bool:
         """Write the purge record for a fenced container that is about to be deleted.
 
         Return False, without writing, if the container leaves nothing to purge.
@@ -64,10 +66,10 @@ class Purge:
             "incarnation": record.incarnation.hex(),
             "stage": str(record.stage),
         }
-        expires_s = now_us // 1_000_000 + NOTE_S
+        expires_s = now_us // 1_000_000 + RESUME_AFTER_S
         note = names.object_entry(ObjectRecord(now_us, 0, "", "", about, (), 0, expires_s), b"")
         try:
-            await self._registers.mutate(_note_of(record.incarnation), lambda _: note)
+            await self._registers.mutate(_purge_register(record.incarnation), lambda _: note)
         except Full:  # A deletion frees space, so it proceeds without the purge record.
             log.info("devices are full; deleting a container without a purge record")
         return True
@@ -85,7 +87,7 @@ class Purge:
         except RingstackError as error:
             log.info("purge of a deleted container failed and will be retried: %s", error.message)
 
-    async def go_on(self, name: bytes) -> None:
+    async def resume(self, name: bytes) -> None:
         """Resume the purge whose record has expired. Store errors propagate."""
         stored = await self._registers.read(Register(DELETED_RANGE, name, 0))
         if not stored.exists:
@@ -100,13 +102,13 @@ class Purge:
             # The container was not deleted after all. Keep the purge record if a later deletion has
             # rewritten it.
             await self._registers.mutate(
-                _note_of(incarnation),
+                _purge_register(incarnation),
                 lambda now: NewRecord(envelope.NIL) if now.ballot == stored.ballot else None,
             )
         else:
             await self._finish(incarnation, int(about["stage"]))
 
-    async def see_to_part(self, part: Register, now_us: int) -> bool:
+    async def check_part(self, part: Register, now_us: int) -> bool:
         """Remove an orphaned part, or schedule its next check.
 
         Return False if there is nothing to do. Store errors propagate.
@@ -115,10 +117,10 @@ class Purge:
         owner = names.decode_object(stored.record).part_of if stored.exists else None
         if owner is None or stored.expires_s * 1_000_000 > now_us:
             return False
-        if not await self._is_there(owner, part):
+        if not await self._owns_part(owner, part):
             await self._remove(part)
             return True
-        again_s = now_us // 1_000_000 + names.PART_LOOK_S
+        again_s = now_us // 1_000_000 + names.PART_CHECK_S
 
         def put_off(now: Stored) -> NewRecord | None:
             return same(now)._replace(expires_s=again_s) if now.exists else None
@@ -126,7 +128,7 @@ class Purge:
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
 
-    async def _is_there(self, owner: ObjectName, part: Register) -> bool:
+    async def _owns_part(self, owner: ObjectName, part: Register) -> bool:
         """Return True if `owner` still exists and still owns `part`.
 
         A part belongs to its upload, and an overflow record belongs to the object whose version
@@ -142,7 +144,7 @@ class Purge:
             if part.range_id == handle.range_id(PARTS):
                 return stored.exists
             record = names.decode_object(stored.record) if stored.exists else None
-            return part.name.decode() in {version.aside for version in versions.history(record)}
+            return part.name.decode() in {version.overflow for version in versions.history(record)}
 
         try:
             return await self._containers.at_stage(owner.account, owner.container, use)
@@ -152,7 +154,7 @@ class Purge:
     async def _finish(self, incarnation: bytes, stage: int) -> None:
         for space in (PARTS, VERSIONS, UPLOADS):
             await self._empty(names.container_range(incarnation, space), stage)
-        await self._remove(_note_of(incarnation))
+        await self._remove(_purge_register(incarnation))
 
     async def _empty(self, range_id: bytes, stage: int) -> None:
         async def remove(name: str) -> None:
@@ -161,7 +163,7 @@ class Purge:
         query = ListQuery(limit=LISTING_LIMIT_MAX)
         while True:
             page = await self._ranges.page(range_id, stage, query, Summary)
-            await each([row.name for row in page.rows], remove, at_once=AT_ONCE)
+            await each([row.name for row in page.rows], remove, at_once=CONCURRENCY)
             if not page.truncated:
                 return
 
@@ -172,5 +174,5 @@ class Purge:
         self._reaper.replaced(outcome)
 
 
-def _note_of(incarnation: bytes) -> Register:
+def _purge_register(incarnation: bytes) -> Register:
     return Register(DELETED_RANGE, incarnation.hex().encode(), 0)

@@ -28,7 +28,7 @@ class BlobWrite(Generic[D]):
         self._handoffs = handoffs
         self._needed = needed
         self._stored: set[int] = set()
-        self._at_work: dict[int, int] = dict.fromkeys(range(len(primaries)), 1)
+        self._in_flight: dict[int, int] = dict.fromkeys(range(len(primaries)), 1)
         self.full = False
 
     def start(self) -> list[Send[D]]:
@@ -37,12 +37,12 @@ class BlobWrite(Generic[D]):
 
     def stored(self, piece: int) -> None:
         """Record that a device has the piece on stable storage."""
-        self._at_work[piece] -= 1
+        self._in_flight[piece] -= 1
         self._stored.add(piece)
 
     def failed(self, piece: int, *, full: bool = False) -> Send[D] | None:
         """Record that a device rejected the piece, and return the next send, if any."""
-        self._at_work[piece] -= 1
+        self._in_flight[piece] -= 1
         self.full = self.full or full
         return None if piece in self._stored else self._next(piece)
 
@@ -50,7 +50,7 @@ class BlobWrite(Generic[D]):
         """Return an additional send for a piece whose device is slow, if one is needed."""
         return None if piece in self._stored or self.done else self._next(piece)
 
-    def instead(self, piece: int) -> Send[D] | None:
+    def skip_to_handoff(self, piece: int) -> Send[D] | None:
         """Skip a device and return the send to the next handoff, if there is one."""
         device = next(self._handoffs, None)
         return None if device is None else Send(piece, device)
@@ -59,7 +59,7 @@ class BlobWrite(Generic[D]):
         device = next(self._handoffs, None)
         if device is None:
             return None
-        self._at_work[piece] += 1
+        self._in_flight[piece] += 1
         return Send(piece, device)
 
     @property
@@ -73,7 +73,7 @@ class BlobWrite(Generic[D]):
         return len(self._stored) + 1 == self._needed
 
     @property
-    def hopeless(self) -> bool:
+    def cannot_succeed(self) -> bool:
         """Whether the write must fail even if all pending sends succeed."""
-        possible = self._stored | {piece for piece, count in self._at_work.items() if count}
+        possible = self._stored | {piece for piece, count in self._in_flight.items() if count}
         return len(possible) < self._needed

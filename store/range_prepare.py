@@ -21,7 +21,7 @@ from store.propose import QuorumValue
 # Lifetime of a series. A restarted replica rejects the old ballot and must not miss writes for
 # longer than this.
 SERIES_S = 5.0
-AGAIN_S = 0.2  # Delay before retrying a prepare that was not granted in time.
+SERIES_RETRY_S = 0.2  # Delay before retrying a prepare that was not granted in time.
 NAMES_MAX = 4096  # Names added at one ballot.
 
 
@@ -31,7 +31,7 @@ class Series:
     The series expires at `until_s`.
     """
 
-    __slots__ = ("ballot", "config", "first", "prefix", "seen", "stage", "until_s", "used")
+    __slots__ = ("ballot", "config", "first", "prefix", "prepared", "stage", "until_s", "used")
 
     def __init__(self, prefix: bytes, first: bytes, until_s: float) -> None:
         self.prefix = prefix
@@ -39,25 +39,25 @@ class Series:
         self.until_s = until_s
         self.stage = self.config = -1
         self.ballot = b""
-        self.seen: QuorumValue | None = None  # None while the prepare is pending.
+        self.prepared: QuorumValue | None = None  # None while the prepare is pending.
         self.used: set[bytes] = set()
 
     def granted(self, ballot: bytes, value: QuorumValue, *, stage: int, config: int) -> None:
         """Record that a majority of this config's replicas has promised `ballot`."""
-        self.ballot, self.seen, self.stage, self.config = ballot, value, stage, config
+        self.ballot, self.prepared, self.stage, self.config = ballot, value, stage, config
 
-    def stands(self, prefix: bytes, *, stage: int, config: int, now_s: float) -> bool:
+    def is_valid(self, prefix: bytes, *, stage: int, config: int, now_s: float) -> bool:
         """Return True if this granted or pending series is still valid for a writer."""
         if self.prefix != prefix or now_s >= self.until_s or len(self.used) >= NAMES_MAX:
             return False
-        return self.seen is None or (self.stage, self.config) == (stage, config)
+        return self.prepared is None or (self.stage, self.config) == (stage, config)
 
-    def take(self, name: bytes) -> bool:
+    def claim(self, name: bytes) -> bool:
         """Claim the ballot for a new name, which is allowed only once.
 
         Return False if the name needs a prepare of its own.
         """
-        if self.seen is None or name < self.first or name in self.used:
+        if self.prepared is None or name < self.first or name in self.used:
             return False
         self.used.add(name)
         return True

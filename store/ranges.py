@@ -38,9 +38,9 @@ AGREE_S, AGREE_S_MAX = (
     0.04,
 )  # First and last pause while waiting for replicas to agree.
 MERGE_ROWS = 1000  # Rows fetched at a time while replicas differ.
-SETTLE_AT_ONCE = 16
-KEPT_ROWS_MIN = 50  # Shorter pages are not worth caching.
-KEPT_ROWS_MAX = 30_000  # Total rows of all cached pages.
+RESOLVE_CONCURRENCY = 16
+CACHED_ROWS_MIN = 50  # Shorter pages are not worth caching.
+CACHED_ROWS_MAX = 30_000  # Total rows of all cached pages.
 
 
 S = TypeVar("S")
@@ -96,7 +96,7 @@ class Ranges:
     def __init__(self, cluster: Cluster, registers: Registers) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._turn = 0
+        self._rotation = 0
         self._pages: dict[bytes, Listed[Any]] = {}
 
     # -- Listing ----------------------------------------------------------------------------------
@@ -153,16 +153,16 @@ class Ranges:
         if cached is not None and agreed.digest == cached.digest:
             return cast("Listed[S]", cached)
         listed = Listed(agreed.rows, agreed.truncated, agreed.digest, {})
-        self._keep(key, listed)
+        self._cache_page(key, listed)
         return listed
 
-    def _keep(self, key: bytes, listed: Listed[Any]) -> None:
+    def _cache_page(self, key: bytes, listed: Listed[Any]) -> None:
         """Cache a page, so that the next listing only has to confirm its digest."""
         self._pages.pop(key, None)
-        if len(listed.rows) < KEPT_ROWS_MIN:
+        if len(listed.rows) < CACHED_ROWS_MIN:
             return
         self._pages[key] = listed
-        while sum(len(page.rows) for page in self._pages.values()) > KEPT_ROWS_MAX:
+        while sum(len(page.rows) for page in self._pages.values()) > CACHED_ROWS_MAX:
             del self._pages[next(iter(self._pages))]
 
     async def _agreed_page(
@@ -175,9 +175,9 @@ class Ranges:
         rows, because the first may be the unresponsive one.
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
-        self._turn += 1
-        first = preferred(targets, majority, self._turn)
-        full = wire.encode(msgspec.structs.replace(call, known=known_digest))
+        self._rotation += 1
+        first = preferred(targets, majority, self._rotation)
+        full = wire.encode(msgspec.structs.replace(call, cached_digest=known_digest))
         digest = wire.encode(msgspec.structs.replace(call, digest_only=True))
         confirming = frozenset(first[1:])
         heads = [digest if p in confirming else full for p in range(len(targets))]
@@ -217,7 +217,7 @@ class Ranges:
             return decoded_pages(replies, summary), majority
         raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
-    async def settle(
+    async def resolve(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
     ) -> ListedRow[S] | None:
         """Return the confirmed state of a disputed row, or None if it does not exist.
@@ -228,7 +228,7 @@ class Ranges:
         if _damaged(row):
             await self._registers.renew(register)
         stored = await self._registers.read(register, inline=False)
-        if not stored.flags & call.shown:
+        if not stored.flags & call.visible_flags:
             return None
         return ListedRow(row.name, msgspec.msgpack.decode(stored.summary, type=summary))
 
@@ -291,13 +291,15 @@ class Ranges:
                     stats_by_range[range_id][target.device] = row
 
         def enough() -> bool:
-            return all(self._answered(range_id, rows) for range_id, rows in stats_by_range.items())
+            return all(
+                self._has_majority(range_id, rows) for range_id, rows in stats_by_range.items()
+            )
 
         requests = [(target, fetch(target, call)) for target, call in by_device.values()]
         await call_each(requests, enough, STATS_TIMEOUT_S)
         return stats_by_range
 
-    def _answered(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> bool:
+    def _has_majority(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> bool:
         """Return True if a majority of the range's replicas has responded."""
         targets, majority, _ = self._cluster.index_replicas(range_id)
         return majority.of([p for p, target in enumerate(targets) if target.device in rows])
@@ -344,7 +346,7 @@ class Replicas(Protocol[S]):
         """Fetch the same page from at least a majority, with the majority rule."""
         ...
 
-    async def settle(
+    async def resolve(
         self, call: wire.ListCall, row: wire.Row[S], summary: type[S]
     ) -> ListedRow[S] | None:
         """Return the confirmed state of a row, or None if it does not exist."""
@@ -368,7 +370,7 @@ class _Merge(Generic[S]):
         self._ranges = ranges
         self._call = call
         self._summary = summary
-        self._rows_at_once = rows_at_once
+        self._batch_rows = rows_at_once
         self._rows: list[ListedRow[S]] = []
         self._jump: bytes | None = None
         self._lost: dict[str, wire.Row[S]] = {}
@@ -377,7 +379,7 @@ class _Merge(Generic[S]):
         """Return the merged page."""
         async with contextlib.aclosing(self.chunks()) as chunks:
             async for rows in chunks:
-                self._jump = self._take(rows)
+                self._jump = self._add_rows(rows)
                 if len(self._rows) > self._call.limit:
                     return Listed(self._rows[: self._call.limit], truncated=True)
         return Listed(self._rows, truncated=False)
@@ -387,11 +389,11 @@ class _Merge(Generic[S]):
         marker = self._call.marker
         while True:
             chunk = msgspec.structs.replace(
-                self._call, delimiter=b"", marker=marker, limit=self._rows_at_once, dead=True
+                self._call, delimiter=b"", marker=marker, limit=self._batch_rows, dead=True
             )
             pages, majority = await self._ranges.pages_to_merge(chunk, self._summary)
             merged, ended = self._merge(pages)
-            yield await self._settle_all(merged, pages, majority)
+            yield await self._resolve_all(merged, pages, majority)
             jump = self._take_jump()
             if jump is None and ended:
                 return
@@ -426,7 +428,7 @@ class _Merge(Generic[S]):
             return [row for row in rows if row.name.encode() >= end], False
         return [row for row in rows if row.name.encode() <= end], False
 
-    async def _settle_all(
+    async def _resolve_all(
         self, rows: list[wire.Row[S]], pages: Mapping[int, wire.Page[S]], majority: Majority
     ) -> list[ListedRow[S]]:
         """Return the live rows, using a register read for any that lack a majority."""
@@ -434,19 +436,23 @@ class _Merge(Generic[S]):
         for position, page in pages.items():
             for row in page.rows:
                 holders.setdefault((row.name, row.ballot), []).append(position)
-        gate = asyncio.Semaphore(SETTLE_AT_ONCE)
+        gate = asyncio.Semaphore(RESOLVE_CONCURRENCY)
 
         async def state(row: wire.Row[S]) -> ListedRow[S] | None:
             lost = self._lost.get(row.name)
             if lost is None and majority.of(holders[row.name, row.ballot]):
-                return ListedRow(row.name, row.summary) if row.flags & self._call.shown else None
+                return (
+                    ListedRow(row.name, row.summary)
+                    if row.flags & self._call.visible_flags
+                    else None
+                )
             async with gate:
-                return await self._ranges.settle(self._call, lost or row, self._summary)
+                return await self._ranges.resolve(self._call, lost or row, self._summary)
 
         states = await asyncio.gather(*(state(row) for row in rows))
         return [row for row in states if row is not None]
 
-    def _take(self, rows: list[ListedRow[S]]) -> bytes | None:
+    def _add_rows(self, rows: list[ListedRow[S]]) -> bytes | None:
         """Add rows, collapsing common prefixes, and return a marker to skip to, if any."""
         call = self._call
         delimiter, prefix = call.delimiter.decode(), call.prefix.decode()
@@ -502,7 +508,7 @@ def raise_if_stale(replies: Mapping[int, Frame]) -> None:
     """Raise Moved if a replica has a newer ring, or Stale if it has a later stage."""
     propose.check_placed(replies)
     stages = [
-        stage_of(wire.decode_refusal(frame.head).ballot)
+        stage_of(wire.decode_rejection(frame.head).ballot)
         for frame in replies.values()
         if frame.status == wire.STALE
     ]

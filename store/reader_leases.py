@@ -26,7 +26,7 @@ from core.errors import Full, RingstackError
 from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names
 from store.blobs import Blobs
-from store.capacity import LOOK_S, Capacity
+from store.capacity import CACHE_S, Capacity
 from store.concurrent import each
 from store.ranges import Ranges
 from store.record import Extent, ListQuery, ObjectRecord, Summary
@@ -36,8 +36,8 @@ from store.registers import Registers
 log = logging.getLogger("ringstack.store")
 
 READING_RANGE = xxhash.xxh3_128_digest(b"blobs being read")
-WORDS = 6  # Lease renewals within the delay before replaced blobs are removed.
-AT_ONCE = 16
+RENEWALS = 6  # Lease renewals within the delay before replaced blobs are removed.
+CONCURRENCY = 16
 ID_DIGITS = 32
 
 T = TypeVar("T")
@@ -46,17 +46,17 @@ T = TypeVar("T")
 class Reading:
     """A body being read, registered before its first byte is requested.
 
-    `register` is that of its lease, if one may exist. `noted` means that a lease exists and lists
-    all blobs.
+    `register` is that of its lease, if one may exist. `has_lease` means that a lease exists and
+    lists all blobs.
     """
 
-    __slots__ = ("began_s", "ended", "manifest", "noted", "register")
+    __slots__ = ("began_s", "ended", "has_lease", "manifest", "register")
 
     def __init__(self, manifest: Sequence[Extent], began_s: float) -> None:
         self.manifest = tuple(manifest)
         self.began_s = began_s
         self.ended = False
-        self.noted = False
+        self.has_lease = False
         self.register: Register | None = None
 
 
@@ -108,14 +108,14 @@ class Readers:
         self._registers = registers
         self._ranges = ranges
         self._delay_s = delay_s
-        self._room = room
+        self._capacity = room
         # Polls free space while any read is open.
         self._watching: asyncio.Task[None] | None = None
         self._open: dict[Reading, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         # By lease name: its token and when that was first seen.
-        self._words: dict[str, tuple[str, float]] = {}
+        self._lease_tokens: dict[str, tuple[str, float]] = {}
 
     def stream(self, manifest: Sequence[Extent], pieces: AsyncGenerator[T, None]) -> Stream[T]:
         """Wrap a body's chunks in a stream that protects its blobs while it is open."""
@@ -123,9 +123,9 @@ class Readers:
         reading = Reading(manifest, loop.time())
         self._open[reading] = None
         if self._timer is None:
-            self._timer = loop.call_later(self._delay_s / WORDS, self._look)
-        if self._room is not None and self._watching is None:
-            self._watching = loop.create_task(self._watch(self._room))
+            self._timer = loop.call_later(self._delay_s / RENEWALS, self._renew_leases)
+        if self._capacity is not None and self._watching is None:
+            self._watching = loop.create_task(self._watch(self._capacity))
         return Stream(self, reading, pieces)
 
     def end(self, reading: Reading) -> None:
@@ -139,10 +139,10 @@ class Readers:
 
     # -- Leases of this process -------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _renew_leases(self) -> None:
         """Write or renew the leases of long-running reads."""
-        loop, every_s = asyncio.get_running_loop(), self._delay_s / WORDS
-        self._timer = loop.call_later(every_s, self._look) if self._open else None
+        loop, every_s = asyncio.get_running_loop(), self._delay_s / RENEWALS
+        self._timer = loop.call_later(every_s, self._renew_leases) if self._open else None
         long = [reading for reading in self._open if reading.began_s <= loop.time() - every_s]
         if long:
             self._begin(self._write, long)
@@ -150,11 +150,11 @@ class Readers:
     async def _watch(self, room: Capacity) -> None:
         """Write leases for all open reads whenever space is low."""
         try:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CACHE_S)
             while self._open:
                 if await room.low_s() is not None:
-                    await self._write([reading for reading in self._open if not reading.noted])
-                await asyncio.sleep(LOOK_S)
+                    await self._write([reading for reading in self._open if not reading.has_lease])
+                await asyncio.sleep(CACHE_S)
         finally:
             self._watching = None
 
@@ -164,7 +164,7 @@ class Readers:
         task.add_done_callback(self._tasks.discard)
 
     async def _write(self, readings: Sequence[Reading]) -> None:
-        await each(readings, self._write_lease, at_once=AT_ONCE)
+        await each(readings, self._write_lease, at_once=CONCURRENCY)
 
     async def _write_lease(self, reading: Reading) -> None:
         word = self._env.random_bytes(8).hex()
@@ -179,11 +179,11 @@ class Readers:
             entry = names.object_entry(record, b"", stamp=stamp)
             try:
                 await self._registers.mutate(reading.register, lambda _: entry)
-                reading.noted = True
+                reading.has_lease = True
             except Full:
                 # The lease's name is enough to stop the reaper. The garbage collector needs the
-                # manifest or a recent touch, so `noted` stays False and `_watch` calls this method
-                # again.
+                # manifest or a recent touch, so `has_lease` stays False and `_watch` calls this
+                # method again.
                 short = names.object_entry(msgspec.structs.replace(record, manifest=()), b"")
                 await self._registers.mutate(reading.register, lambda _: short)
         except RingstackError as error:
@@ -217,7 +217,7 @@ class Readers:
             page = await self._ranges.page(READING_RANGE, 0, query, Summary)
             for row in page.rows:
                 word = "" if row.summary is None else row.summary.etag
-                previous = self._words.get(row.name, ("", now_s))
+                previous = self._lease_tokens.get(row.name, ("", now_s))
                 words[row.name] = previous if previous[0] == word else (word, now_s)
             truncated = page.truncated
             query = query._replace(marker=page.rows[-1].name if page.rows else "")
@@ -225,5 +225,5 @@ class Readers:
         for name in dead:
             del words[name]
             self._begin(self._remove, Register(READING_RANGE, name.encode(), 0))
-        self._words = words
+        self._lease_tokens = words
         return {bytes.fromhex(name[:ID_DIGITS]) for name in words}

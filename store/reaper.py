@@ -27,7 +27,7 @@ from core.env import Env
 from core.errors import RingstackError
 from store import names
 from store.blobs import Blobs
-from store.capacity import HURRIED_S, LOOK_S, Capacity
+from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
 from store.record import Extent, ObjectRecord, PartMark
 from store.register_types import Mutated, Register
 from store.registers import Registers
@@ -38,7 +38,7 @@ log = logging.getLogger("ringstack.store")
 DELAY_S = 900.0
 BATCH_MAX = 1000  # Blobs dropped in one batch.
 PAUSE_S = 0.1  # Pause between batches.
-AGAIN_S = 10.0  # Retry delay if the reader leases could not be listed.
+RETRY_S = 10.0  # Retry delay if the reader leases could not be listed.
 # Encoded extents in the queue, enough for 250,000 small objects.
 QUEUE_BYTES_MAX = 8 * 1024 * 1024
 WRITTEN_BYTES = 1024 * 1024  # Encoded extents in one record.
@@ -74,11 +74,11 @@ class Reaper:
         self._registers = registers
         self._delay_s = delay_s
         self._being_read = being_read
-        self._room = room
+        self._capacity = room
         # Polls free space while blobs are queued.
         self._watching: asyncio.Task[None] | None = None
         self._early_s = 0.0  # Seconds by which the delay is currently shortened.
-        self._asking: asyncio.Task[None] | None = None
+        self._reap_task: asyncio.Task[None] | None = None
         # Pairs of due time and encoded extents.
         self._queue: deque[tuple[float, bytes]] = deque()
         self._queued_bytes = 0
@@ -101,10 +101,10 @@ class Reaper:
             return
         self._put(_encode(record.manifest))
         if self._queued_bytes > QUEUE_BYTES_MAX:
-            self._write_some()
+            self._write_batch()
         if self._timer is None:
             self._wait(self._delay_s)
-        if self._room is not None and self._watching is None:
+        if self._capacity is not None and self._watching is None:
             self._watching = asyncio.get_running_loop().create_task(self._watch())
 
     def release(self, record: ObjectRecord) -> None:
@@ -129,9 +129,9 @@ class Reaper:
         try:
             while self._queue:
                 self._early_s = await self.early_s()
-                if self._early_s and self._asking is None:
+                if self._early_s and self._reap_task is None:
                     self._wait(0.0)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(CACHE_S)
         finally:
             self._watching = None
 
@@ -140,9 +140,9 @@ class Reaper:
 
         This is nonzero once space has been low long enough for all readers to have noticed.
         """
-        low_s = None if self._room is None else await self._room.low_s()
-        is_known = low_s is not None and low_s >= HURRIED_S - LOOK_S
-        return self._delay_s - HURRIED_S if is_known else 0.0
+        low_s = None if self._capacity is None else await self._capacity.low_s()
+        is_known = low_s is not None and low_s >= LOW_SPACE_DELAY_S - CACHE_S
+        return self._delay_s - LOW_SPACE_DELAY_S if is_known else 0.0
 
     def _put(self, extents: bytes) -> None:
         self._queue.append((asyncio.get_running_loop().time() + self._delay_s, extents))
@@ -163,20 +163,20 @@ class Reaper:
         if len(batch) == BATCH_MAX:
             self._wait(PAUSE_S)
         elif self._queue and self._queue[0][0] <= now_s:
-            if self._asking is None:
-                self._asking = asyncio.get_running_loop().create_task(self._take_due(now_s))
+            if self._reap_task is None:
+                self._reap_task = asyncio.get_running_loop().create_task(self._dequeue_due(now_s))
         elif self._queue:
             self._wait(max(PAUSE_S, self._queue[0][0] - now_s))
 
-    async def _take_due(self, now_s: float) -> None:
+    async def _dequeue_due(self, now_s: float) -> None:
         """Dequeue the next due bodies, and requeue those that are still being read."""
-        wait_s = AGAIN_S
+        wait_s = RETRY_S
         try:
             being_read = await self._being_read()
             wait_s = 0.0
             due: list[tuple[Extent, ...]] = []
             while self._queue and self._queue[0][0] <= now_s and len(due) < BATCH_MAX:
-                extents = self._take()[1]
+                extents = self._dequeue()[1]
                 manifest = _decode(extents)
                 if manifest[0].blob in being_read:
                     self._put(extents)
@@ -186,21 +186,21 @@ class Reaper:
         except RingstackError as error:
             log.info("deletion of replaced blobs is postponed: %s", error.message)
         finally:
-            self._asking = None
+            self._reap_task = None
             self._wait(wait_s)
 
-    def _take(self) -> tuple[float, bytes]:
+    def _dequeue(self) -> tuple[float, bytes]:
         due_s, extents = self._queue.popleft()
         self._queued_bytes -= len(extents)
         return due_s, extents
 
     # -- Persisting the queue ---------------------------------------------------------------------
 
-    def _write_some(self) -> None:
+    def _write_batch(self) -> None:
         """Persist as many of the oldest entries as fit in one record."""
         due_s, manifests, size = 0.0, [], 0
         while self._queue and size < WRITTEN_BYTES:
-            due_s, extents = self._take()
+            due_s, extents = self._dequeue()
             manifests.append(extents)
             size += len(extents)
         if len(self._writing) >= WRITING_MAX:
@@ -231,5 +231,5 @@ class Reaper:
             async with asyncio.timeout(timeout_s):
                 while self._queue or self._writing:
                     while self._queue and len(self._writing) < WRITING_MAX:
-                        self._write_some()
+                        self._write_batch()
                     await asyncio.wait(self._writing, return_when=asyncio.FIRST_COMPLETED)

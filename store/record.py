@@ -136,7 +136,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     older: bytes = b""
     older_count: int = 0
     older_size: int = 0
-    aside: str = ""
+    overflow: str = ""
     below_null: bool = False
 
 
@@ -179,9 +179,9 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
         return b"" if self.versions is None else self.versions.id
 
     @property
-    def aside(self) -> str:
+    def overflow(self) -> str:
         """Name of the overflow record that holds the manifest, or "" if there is none."""
-        return "" if self.versions is None else self.versions.aside
+        return "" if self.versions is None else self.versions.overflow
 
     @property
     def is_marker(self) -> bool:

@@ -91,7 +91,7 @@ def accept_head(
             register.range_id,
             register.name,
             ballot,
-            new.flags | (wire.GONE if new.record == NIL else 0),
+            new.flags | (wire.TOMBSTONE if new.record == NIL else 0),
             new.size,
             new.expires_s,
             wire.digest_of(body),
@@ -119,14 +119,14 @@ def same(current: Stored) -> NewRecord:
 
 def envelope_of(value: QuorumValue) -> Envelope:
     """Decode the envelope (lineage and record) of a quorum value."""
-    start = value.held.summary_bytes
-    envelope = envelopes.unseal(value.body[start : start + value.held.meta_bytes])
+    start = value.state.summary_bytes
+    envelope = envelopes.unseal(value.body[start : start + value.state.meta_bytes])
     return envelopes.raised(envelope, value.floor) if value.floor else envelope
 
 
 def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
     """Convert a quorum value and its envelope to a Stored record."""
-    state = value.held
+    state = value.state
     if state.ballot == ZERO:
         return ABSENT
     end = state.summary_bytes + state.meta_bytes

@@ -27,7 +27,7 @@ from store.cluster import Cluster, Replicas
 from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
 from store.propose import Blocked, Fenced, QuorumValue
-from store.range_prepare import AGAIN_S, SERIES_S, Series, after
+from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, after
 from store.register_types import (
     ABSENT,
     Decide,
@@ -57,7 +57,7 @@ class Sent(NamedTuple):
     decide: Decide
     ballot: bytes
     new: NewRecord
-    work: Round
+    round: Round
 
 
 class _Attempt:
@@ -84,9 +84,9 @@ class Registers:
 
     def __init__(self, cluster: Cluster, *, broken: frozenset[str] = frozenset()) -> None:
         self._cluster = cluster
-        self._turnstile = KeyedLock()
+        self._locks = KeyedLock()
         self._series: dict[bytes, Series] = {}  # By range ID.
-        self._turn = 0
+        self._rotation = 0
         self._broken = broken
 
     # -- Reading ----------------------------------------------------------------------------------
@@ -134,8 +134,8 @@ class Registers:
     async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
         range_id, name, stage = register
         targets, majority, config = self._cluster.index_replicas(range_id)
-        self._turn += 1
-        first = preferred(targets, majority, self._turn)
+        self._rotation += 1
+        first = preferred(targets, majority, self._rotation)
         wants = dict.fromkeys(range(len(targets)), wire.WANT_ALL if inline else wire.WANT_META)
         for position in first[1:]:
             wants[position] = wire.WANT_BALLOT
@@ -143,12 +143,12 @@ class Registers:
             want: wire.encode(wire.Read(range_id, name, stage, want, config))
             for want in set(wants.values())
         }
-        judge = propose.ReadJudge(majority, wants)
+        judge = propose.ReadEvaluator(majority, wants)
         replies = await Round(
             targets,
             wire.READ,
             lambda position: heads[wants[position]],
-            enough=judge.settled,
+            enough=judge.is_decided,
             usable=majority.granted,
         ).run(
             first=first,
@@ -156,7 +156,7 @@ class Registers:
             timeout_s=ROUND_TIMEOUT_S,
             refused_wait_s=HEDGE_S,
         )
-        judged = judge.judge(replies)
+        judged = judge.evaluate(replies)
         if isinstance(judged, Fenced):
             raise Stale(judged.stage)
         if isinstance(judged, QuorumValue):
@@ -195,12 +195,12 @@ class Registers:
             await self._prepare_next(register, series)
             sent = self.send_next(register, decide, series)
             if sent is not None:
-                return await self.settle(sent)
+                return await self.wait_stored(sent)
         if request_id:
             # Ensures that any floor that later hides this change is above its request ID.
             self._cluster.clock.observe(clock_of(request_id))
         want = wire.WANT_ALL if needs_inline else wire.WANT_META
-        return await self._in_turn(register, decide, _Attempt(want, request_id))
+        return await self._serialized(register, decide, _Attempt(want, request_id))
 
     async def new_request(self, register: Register) -> bytes:
         """Return an idempotency ID for one change, higher than the current ballot."""
@@ -209,11 +209,11 @@ class Registers:
         config = self._cluster.index_replicas(register.range_id).config
         return self._cluster.clock.ballot(register.stage, config)
 
-    async def _in_turn(self, register: Register, decide: Decide, attempt: _Attempt) -> Mutated:
+    async def _serialized(self, register: Register, decide: Decide, attempt: _Attempt) -> Mutated:
         """Run a mutation after this process's earlier mutations of the same register."""
         key = (register.range_id, register.name)
         try:
-            async with self._turnstile.turn(key, limits.MUTATION_DEADLINE_S):
+            async with self._locks.hold(key, limits.MUTATION_DEADLINE_S):
                 return await self._mutate(register, decide, attempt)
         except TimeoutError:
             raise Unavailable("Contended", "too many concurrent writes to this name") from None
@@ -228,20 +228,20 @@ class Registers:
         """Immediately send the accept for the next name of a series.
 
         Return None if nothing was sent, in which case the caller must use `mutate`. Otherwise the
-        caller awaits the outcome with `settle`. `stored` is called as soon as the record is stored,
-        before `settle` returns.
+        caller awaits the outcome with `wait_stored`. `stored` is called as soon as the record is
+        stored, before `wait_stored` returns.
         """
         range_id, name, stage = register
         replicas = self._cluster.index_replicas(range_id)
         series = self._series.get(range_id)
         now_s = asyncio.get_running_loop().time()
-        if series is None or not series.stands(
+        if series is None or not series.is_valid(
             prefix, stage=stage, config=replicas.config, now_s=now_s
         ):
             return None
-        if series.seen is None or not series.take(name):
+        if series.prepared is None or not series.claim(name):
             return None
-        ballot, value = series.ballot, series.seen
+        ballot, value = series.ballot, series.prepared
         new, _ = _decided(decide, ABSENT)
         if new is None:  # The prepare's result is old, so it cannot justify a response.
             return None
@@ -253,14 +253,14 @@ class Registers:
         self._cluster.env.yield_cpu()
         return Sent(register, decide, ballot, new, work)
 
-    async def settle(self, sent: Sent) -> Mutated:
+    async def wait_stored(self, sent: Sent) -> Mutated:
         """Wait until a sent name is stored, falling back to `mutate` logic on conflict."""
         register, decide, ballot, new, work = sent
         with contextlib.suppress(Moved):
             if await self._end_store(work) is None:
                 return Mutated(ABSENT, ballot, new)
         self._series.pop(register.range_id, None)
-        return await self._in_turn(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
+        return await self._serialized(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
 
     async def overwrite(self, registers: Sequence[Register], new: NewRecord) -> None:
         """Blindly store one record under several names of a range, usually in one round.
@@ -309,7 +309,7 @@ class Registers:
             if outcome.above != ZERO:
                 self._cluster.clock.observe(clock_of(outcome.above))
             lost = bool(outcome.lost) and self._majority_unreachable(register)
-            _raise_if_hopeless(outcome, attempt, loop.time() - start, lost=lost)
+            _raise_unless_retryable(outcome, attempt, loop.time() - start, lost=lost)
             await self._pause(tries)
             tries += 1
 
@@ -339,7 +339,9 @@ class Registers:
                 new, refusal = None, too_large
         if new is None:
             try:
-                return await self._answer(replicas, register, ballot, value, attempt, refusal)
+                return await self._result_from_current(
+                    replicas, register, ballot, value, attempt, refusal
+                )
             finally:
                 # Break the cycle between the exception and this frame, which holds all data read.
                 del refusal
@@ -354,7 +356,7 @@ class Registers:
         replicas = self._cluster.index_replicas(range_id)
         now_s = asyncio.get_running_loop().time()
         series, config = self._series.get(range_id), replicas.config
-        if series is None or not series.stands(prefix, stage=stage, config=config, now_s=now_s):
+        if series is None or not series.is_valid(prefix, stage=stage, config=config, now_s=now_s):
             self._series = {
                 key: entry for key, entry in self._series.items() if entry.until_s > now_s
             }
@@ -377,7 +379,7 @@ class Registers:
             self._cluster.observe_generation(judged.generation)
             series.granted(ballot, judged, stage=stage, config=config)
         else:
-            series.until_s = asyncio.get_running_loop().time() + AGAIN_S
+            series.until_s = asyncio.get_running_loop().time() + SERIES_RETRY_S
 
     def _already_applied(self, parent: Envelope, attempt: _Attempt) -> bool:
         """Return True if the lineage contains this request's earlier accept."""
@@ -392,7 +394,7 @@ class Registers:
             raise UnknownOutcome("UnknownOutcome", "the change may or may not have taken effect")
         return applied
 
-    async def _answer(
+    async def _result_from_current(
         self,
         replicas: Replicas,
         register: Register,
@@ -403,7 +405,7 @@ class Registers:
     ) -> Mutated | Blocked:
         """Return or raise based on the current record, re-accepting it if unconfirmed."""
         current = stored_of(value, envelope_of(value))
-        state = value.held
+        state = value.state
         # After this request has sent an accept, only a higher accepted ballot prevents it from
         # taking effect.
         unsure = attempt.sent or not value.confirmed
@@ -439,8 +441,8 @@ class Registers:
         head = wire.encode(
             wire.Prepare(register.range_id, register.name, ballot, attempt.want, generation)
         )
-        self._turn += 1
-        first = preferred(targets, majority, self._turn)
+        self._rotation += 1
+        first = preferred(targets, majority, self._rotation)
         replies = await Round(targets, wire.PREPARE, lambda _: head, enough=majority.granted).run(
             first=first, hedge_s=HEDGE_S, timeout_s=ROUND_TIMEOUT_S
         )
@@ -580,7 +582,9 @@ def _fenced_at(judged: Fenced, attempt: _Attempt) -> Unavailable:
     return Stale(judged.stage)
 
 
-def _raise_if_hopeless(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool) -> None:
+def _raise_unless_retryable(
+    outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool
+) -> None:
     """Raise if a blocked mutation must not be retried."""
     if outcome.full:
         raise Full("InsufficientStorage", "the devices that store this name have no room left")

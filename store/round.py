@@ -34,14 +34,14 @@ class Round:
     __slots__ = (
         "_calls",
         "_future",
-        "_impatient",
         "_loop",
         "_message",
         "_refused_wait_s",
         "_rest_s",
         "_then",
         "_timer",
-        "_unasked",
+        "_uncontacted",
+        "_wait_shortened",
         "enough",
         "replies",
         "targets",
@@ -68,9 +68,9 @@ class Round:
         self._timer: asyncio.TimerHandle | None = None
         self._rest_s = 0.0
         self._refused_wait_s = REFUSED_WAIT_S
-        self._impatient = False
+        self._wait_shortened = False
         self._then: Callable[[], None] | None = None
-        self._unasked: list[int] = []
+        self._uncontacted: list[int] = []
         self.replies: Replies = {}
 
     async def run(
@@ -105,8 +105,8 @@ class Round:
         self._refused_wait_s = refused_wait_s
         everyone = range(len(self.targets))
         initial = list(everyone) if first is None else list(first)
-        self._unasked = [position for position in everyone if position not in initial]
-        if self._unasked:
+        self._uncontacted = [position for position in everyone if position not in initial]
+        if self._uncontacted:
             self._rest_s = timeout_s - hedge_s
             self._timer = self._loop.call_later(hedge_s, self._tick)
         else:
@@ -129,7 +129,7 @@ class Round:
     def notify_rest(self) -> None:
         """Queue the message for the replicas not yet contacted, expecting no response."""
         operation, heads, body = self._message
-        for position in self._unasked:
+        for position in self._uncontacted:
             target = self.targets[position]
             target.link.tell(operation, target.device, heads(position), body)
 
@@ -138,7 +138,7 @@ class Round:
         target = self.targets[position]
 
         def reply(frame: Frame) -> None:
-            self._answered(position, frame)
+            self._on_reply(position, frame)
 
         number = target.link.call(
             operation, target.device, heads(position), body, reply, at_once=at_once
@@ -147,27 +147,27 @@ class Round:
 
     def _tick(self) -> None:
         """Hedge to the remaining replicas, and reuse the timer for the final timeout."""
-        self._note_slow()
+        self._mark_silent_slow()
         self._timer = self._loop.call_later(self._rest_s, self._finish)
         self._send_to_rest()
 
     @property
     def _silent(self) -> list[Target]:
         """Replicas that were contacted and have not responded."""
-        excluded = self.replies.keys() | set(self._unasked)
+        excluded = self.replies.keys() | set(self._uncontacted)
         return [target for position, target in enumerate(self.targets) if position not in excluded]
 
-    def _note_slow(self) -> None:
+    def _mark_silent_slow(self) -> None:
         now_s = self._loop.time()
         for target in self._silent:
-            note_slow(target, now_s)
+            mark_slow(target, now_s)
 
     def _send_to_rest(self) -> None:
-        unasked, self._unasked = self._unasked, []
+        unasked, self._uncontacted = self._uncontacted, []
         for position in unasked:
             self._send(position)
 
-    def _answered(self, position: int, frame: Frame) -> None:
+    def _on_reply(self, position: int, frame: Frame) -> None:
         if self._future.done():
             return
         self.replies[position] = frame
@@ -176,31 +176,31 @@ class Round:
             if self._then is not None:
                 self._then()
             return
-        asked_all_answered = len(self.replies) + len(self._unasked) == len(self.targets)
-        if self._unasked and (frame.status != wire.OK or asked_all_answered):
+        asked_all_answered = len(self.replies) + len(self._uncontacted) == len(self.targets)
+        if self._uncontacted and (frame.status != wire.OK or asked_all_answered):
             self._send_to_rest()  # Their responses may arrive synchronously.
         if len(self.replies) == len(self.targets):
             self._finish()
         elif not self._future.done() and (
             frame.status in _NO or (self.usable is not None and self.usable(self.replies))
         ):
-            self._hurry()
+            self._shorten_wait()
 
-    def _hurry(self) -> None:
+    def _shorten_wait(self) -> None:
         """Shorten the wait for silent replicas, further if they were recently slow."""
-        if self._impatient:
+        if self._wait_shortened:
             return
-        self._impatient = True
+        self._wait_shortened = True
         if self._timer is not None:
             self._timer.cancel()
         now_s = self._loop.time()
         slow = all(is_slow(target, now_s) for target in self._silent)
         wait_s = min(HEDGE_S, self._refused_wait_s) if slow else self._refused_wait_s
-        self._timer = self._loop.call_later(wait_s, self._leave)
+        self._timer = self._loop.call_later(wait_s, self._abandon_silent)
 
-    def _leave(self) -> None:
+    def _abandon_silent(self) -> None:
         """Mark the silent replicas as slow and end the round."""
-        self._note_slow()
+        self._mark_silent_slow()
         self._finish()
 
     def _finish(self) -> None:
@@ -219,7 +219,7 @@ def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[
     if len(majority.sets) > 1:  # Prefer replicas that belong to both sets.
         order.sort(key=lambda position: not majority.shared(position))
     now_s = asyncio.get_running_loop().time()
-    reluctance = [_reluctance(target, now_s) for target in targets]
+    reluctance = [_preference_key(target, now_s) for target in targets]
     if any(reluctance):
         order.sort(key=reluctance.__getitem__)
     chosen: list[int] = []
@@ -230,7 +230,7 @@ def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[
     return chosen
 
 
-def _reluctance(target: Target, now_s: float) -> int:
+def _preference_key(target: Target, now_s: float) -> int:
     """Return a sort key that is 0 for a connected and responsive device."""
     return (0 if target.link.up else 2) + is_slow(target, now_s)
 
@@ -241,7 +241,7 @@ def is_slow(target: Target, now_s: float) -> bool:
     return until_s is not None and until_s > now_s
 
 
-def note_slow(target: Target, now_s: float) -> None:
+def mark_slow(target: Target, now_s: float) -> None:
     """Mark the device as slow for SLOW_FOR_S."""
     target.link.slow_until_s[target.device] = now_s + SLOW_FOR_S
 
@@ -264,7 +264,7 @@ async def call_each(
             await asyncio.wait(prompt, timeout=REFUSED_WAIT_S)
         late = {task for task in tasks if not task.done()}
         for task in late:
-            note_slow(tasks[task], loop.time())
+            mark_slow(tasks[task], loop.time())
         while late and not enough() and loop.time() < until_s:
             left_s = until_s - loop.time()
             _, late = await asyncio.wait(late, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)

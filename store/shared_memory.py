@@ -19,66 +19,68 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST, Link
 from objectd import wire
 
-LENT_BYTES_MIN = 128 * 1024  # Below this size a socket is cheaper.
-LOANS_MAX = 16  # Concurrent stripes. Further ones use sockets, which apply backpressure.
+SHARED_BYTES_MIN = 128 * 1024  # Below this size a socket is cheaper.
+BUFFERS_MAX = 16  # Concurrent stripes. Further ones use sockets, which apply backpressure.
 IDLE_S = 5.0
 
 
 class SharedBuffer:
     """One stripe in shared memory, valid until `end` is called."""
 
-    def __init__(self, loans: Loans, memory: SharedMemory, put: wire.PutBlob) -> None:
-        self._loans = loans
+    def __init__(self, loans: SharedBufferPool, memory: SharedMemory, put: wire.PutBlob) -> None:
+        self._pool = loans
         self._memory = memory
         self.head = wire.encode(msgspec.structs.replace(put, memory=memory.handle))
         self._readers = 0
 
-    async def ask(self, link: Link, device: int) -> Frame | None:
+    async def send_put(self, link: Link, device: int) -> Frame | None:
         """Have a device store the stripe, or return None if it must use the socket."""
-        if not self._loans.reach(link):
+        if not self._pool.reach(link):
             return None
         self._readers += 1  # Never decremented if no response arrives.
         frame = await link.ask(wire.PUT_BLOB, device, self.head)
         if frame.status != LOST:
             self._readers -= 1
-        if frame.status == wire.UNSEEN:
-            self._loans.blind.add(link.address)
+        if frame.status == wire.NO_SHARED_MEMORY:
+            self._pool.unsupported.add(link.address)
             return None
         return frame
 
     def end(self) -> None:
         """End the loan. No further device will be given this buffer."""
-        self._loans.take_back(self._memory, unused=not self._readers)
+        self._pool.release(self._memory, unused=not self._readers)
 
 
-class Loans:
+class SharedBufferPool:
     """The pool of shared memory buffers of one process."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._free: list[SharedMemory] = []
-        self._lent = 0
-        self._wanted = False  # Whether a buffer was lent since the last idle check.
+        self._in_use = 0
+        self._recently_used = False  # Whether a buffer was lent since the last idle check.
         self._timer: asyncio.TimerHandle | None = None
         # Addresses of objectds that cannot access the shared memory.
-        self.blind: set[str] = set()
+        self.unsupported: set[str] = set()
 
     @property
-    def held(self) -> int:
+    def buffer_count(self) -> int:
         """Number of stripe buffers, lent or free."""
-        return self._lent + len(self._free)
+        return self._in_use + len(self._free)
 
     def reach(self, link: Link) -> bool:
         """Return True if the link's peer is expected to have access to shared memory."""
-        return link.near and link.up and link.address not in self.blind
+        return link.near and link.up and link.address not in self.unsupported
 
-    def lend(self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]) -> SharedBuffer | None:
+    def acquire(
+        self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]
+    ) -> SharedBuffer | None:
         """Copy a stripe into shared memory for replicas that all receive `put`.
 
         Return None if the stripe is small, no link can read shared memory, or no buffer is
         available.
         """
-        if len(stripe) < LENT_BYTES_MIN or self._lent >= LOANS_MAX:
+        if len(stripe) < SHARED_BYTES_MIN or self._in_use >= BUFFERS_MAX:
             return None
         if not any(self.reach(link) for link in links):
             return None
@@ -86,25 +88,25 @@ class Loans:
         if memory is None:
             return None
         memory.put(stripe)
-        self._lent += 1
-        self._wanted = True
+        self._in_use += 1
+        self._recently_used = True
         return SharedBuffer(self, memory, put)
 
-    def take_back(self, memory: SharedMemory, *, unused: bool) -> None:
+    def release(self, memory: SharedMemory, *, unused: bool) -> None:
         """Reclaim the buffer of a finished loan, or abandon it if it may be in use."""
-        self._lent -= 1
+        self._in_use -= 1
         if not unused:
             memory.close(unused=False)
             return
         self._free.append(memory)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._free_if_idle)
 
-    def _look(self) -> None:
+    def _free_if_idle(self) -> None:
         self._timer = None
-        if self._wanted:
-            self._wanted = False
-            self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._look)
+        if self._recently_used:
+            self._recently_used = False
+            self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._free_if_idle)
         else:
             self.close()
 

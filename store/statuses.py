@@ -7,7 +7,7 @@ import asyncio
 from objectd import wire
 from store.cluster import Cluster, Target
 
-ANSWER_S = 2.0
+TIMEOUT_S = 2.0
 
 
 async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
@@ -19,7 +19,7 @@ async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
 
 async def _fetch_statuses(target: Target) -> list[wire.DeviceStatus]:
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             frame = await target.link.ask(wire.STATUS, target.device, b"")
     except TimeoutError:
         return []

@@ -16,7 +16,7 @@ from store.record import Extent
 from store.round import call_each
 
 TOUCH_TIMEOUT_S = 10.0
-BLOBS_AT_ONCE = 5_000  # Per call.
+BLOBS_PER_CALL = 5_000  # Per call.
 
 
 async def touch(cluster: Cluster, extents: Sequence[Extent]) -> int:
@@ -27,7 +27,7 @@ async def touch(cluster: Cluster, extents: Sequence[Extent]) -> int:
     """
     stamp = wire.NOTHING_NEW
     blobs = (blob for extent in dict.fromkeys(extents) for blob in extent.blobs())
-    while batch := list(islice(blobs, BLOBS_AT_ONCE)):
+    while batch := list(islice(blobs, BLOBS_PER_CALL)):
         by_id = {extent.blob: extent for extent in batch}
         stamp = min(stamp, await _Touch(cluster, list(by_id.values())).run())
     return stamp
@@ -40,8 +40,8 @@ class _Touch:
         self._cluster = cluster
         self._placement = cluster.placement
         self._extents = extents
-        self._held: dict[bytes, set[int]] = {extent.blob: set() for extent in extents}
-        self._answered: set[int] = set()  # Device IDs.
+        self._holders: dict[bytes, set[int]] = {extent.blob: set() for extent in extents}
+        self._responded: set[int] = set()  # Device IDs.
         self._stamp = wire.NOTHING_NEW
 
     async def run(self) -> int:
@@ -55,7 +55,7 @@ class _Touch:
         if missing:
             anywhere: dict[bytes, tuple[Target, ...]] = {}
             for extent in missing:
-                silent = (t for t in homes[extent.blob] if t.device not in self._answered)
+                silent = (t for t in homes[extent.blob] if t.device not in self._responded)
                 others = placement.blob_handoffs(extent.blob, policies[extent.policy])
                 anywhere[extent.blob] = (*silent, *others)
             await self._touch_all(anywhere)
@@ -71,7 +71,7 @@ class _Touch:
         return [
             extent
             for extent in self._extents
-            if len(self._held[extent.blob]) + silent
+            if len(self._holders[extent.blob]) + silent
             < layout_of(policies[extent.policy], extent.blob_size).needed
         ]
 
@@ -92,10 +92,10 @@ class _Touch:
     async def _touch_device(self, target: Target, blobs: list[bytes]) -> None:
         head = wire.encode(wire.TouchCall(blobs))
         frame = await target.link.ask(wire.TOUCH, target.device, head)
-        self._answered.add(target.device)
+        self._responded.add(target.device)
         if frame.status != wire.OK:
             return
         for blob, stamp in zip(blobs, wire.decode_stamps(frame.body), strict=True):
             if stamp is not None:
-                self._held[blob].add(target.device)
+                self._holders[blob].add(target.device)
                 self._stamp = min(self._stamp, stamp)

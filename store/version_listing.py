@@ -27,7 +27,7 @@ from store.record import (
 from store.register_types import Stored
 from store.registers import Registers
 
-VERSIONS_AT_ONCE = 64  # Keys whose versions are read in one batch.
+KEYS_PER_BATCH = 64  # Keys whose versions are read in one batch.
 KEYS_IN_FLIGHT = 16  # Keys whose records are read concurrently.
 
 
@@ -57,7 +57,7 @@ class VersionListing:
         start = 0
         while start < len(listed.rows) and len(rows) <= query.limit:
             keys = _leading_keys(
-                listed.rows[start : start + VERSIONS_AT_ONCE], query.limit - len(rows)
+                listed.rows[start : start + KEYS_PER_BATCH], query.limit - len(rows)
             )
             start += len(keys)
 

@@ -38,10 +38,10 @@ def history(record: ObjectRecord | None) -> list[ObjectRecord]:
     """Return all versions as separate records, newest first."""
     if record is None:
         return []
-    return [alone(record), *names.older_of(record)]
+    return [without_history(record), *names.older_of(record)]
 
 
-def alone(record: ObjectRecord) -> ObjectRecord:
+def without_history(record: ObjectRecord) -> ObjectRecord:
     """Return a version without its older versions."""
     versions = record.versions
     if versions is None or not versions.older_count:
@@ -49,11 +49,11 @@ def alone(record: ObjectRecord) -> ObjectRecord:
     return replace(record, versions=replace(versions, older=b"", older_count=0, older_size=0))
 
 
-def put_aside(record: ObjectRecord, name: str) -> ObjectRecord:
+def strip_overflow(record: ObjectRecord, name: str) -> ObjectRecord:
     """Return the record without the long fields that overflow record `name` holds."""
     long = _long(record)
     short = {key: text for key, text in record.attributes.items() if key not in long}
-    version_info = replace(record.versions or Versions(NULL), aside=name)
+    version_info = replace(record.versions or Versions(NULL), overflow=name)
     cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
     return replace(record, attributes=short, versions=version_info, **cleared)
 
@@ -71,7 +71,7 @@ def merge_overflow(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
     )
 
 
-def with_aside(changed: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
+def restrip_overflow(changed: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
     """Strip a changed full version again, so that merging `rest` reproduces it."""
     long = _long(rest)
     overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
@@ -99,13 +99,13 @@ def joined(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
         names.pack_all(older),
         len(older),
         sum(version.size for version in older),
-        newest.aside,
+        newest.overflow,
         newest.versions is not None and newest.versions.below_null,
     )
     return replace(newest, versions=None if version_info == Versions(NULL) else version_info)
 
 
-def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> ObjectRecord:
+def push_version(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> ObjectRecord:
     """Return `new`, which may be a delete marker, as the newest version above `old`.
 
     If `version_id` is NULL, it replaces the null version.
@@ -120,7 +120,7 @@ def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> Obj
         return record
     before = old.versions or Versions(NULL)
     count, size = before.older_count, before.older_size
-    older = names.pack_older(alone(old), before.older, count)
+    older = names.pack_older(without_history(old), before.older, count)
     return replace(new, versions=Versions(version_id, marker, older, count + 1, size + old.size))
 
 
@@ -186,12 +186,12 @@ def dropped(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecor
     ]
 
 
-def left_aside(old: ObjectRecord, new: ObjectRecord | None) -> set[str]:
+def unused_overflow_names(old: ObjectRecord, new: ObjectRecord | None) -> set[str]:
     """Return the names of overflow records that `old` uses and `new` does not."""
     if old.versions is None or _has_all(old, new):
         return set()
-    still_used = {version.aside for version in history(new)}
-    return {version.aside for version in history(old)} - still_used
+    still_used = {version.overflow for version in history(new)}
+    return {version.overflow for version in history(old)} - still_used
 
 
 def _has_all(old: ObjectRecord, new: ObjectRecord | None) -> bool:

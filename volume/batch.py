@@ -19,10 +19,10 @@ from volume.entry import DATA, RUNS_MAX, Entry, Written
 ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1
 FEW_SLOTS = 8
-ZERO_STRETCH = 16
+ZERO_RUN_BLOCKS = 16
 # Maximum zero stretches in one write to a batch.
-STRETCHES_MAX = DATA_BLOCKS_MAX // ZERO_STRETCH + 1
-_ZEROS = bytes(ZERO_STRETCH * BLOCK_BYTES)
+WRITE_ZERO_RUNS_MAX = DATA_BLOCKS_MAX // ZERO_RUN_BLOCKS + 1
+_ZEROS = bytes(ZERO_RUN_BLOCKS * BLOCK_BYTES)
 
 
 class Batch:
@@ -35,20 +35,20 @@ class Batch:
         self.zeros: list[tuple[int, int]] = []
         self._data = bytearray()
         # Uncopied write buffers, which logically follow `_data`.
-        self._kept: list[memoryview] = []
+        self._uncopied: list[memoryview] = []
 
     @property
     def data(self) -> bytearray:
         """The written blocks, in slot order."""
-        if self._kept:
-            for part in self._kept:
+        if self._uncopied:
+            for part in self._uncopied:
                 self._data += part
-            self._kept.clear()
+            self._uncopied.clear()
         return self._data
 
     def followed_by(self, footer: bytes) -> bytes:
         """Return the written blocks plus a footer. Sequential writes are copied only here."""
-        return b"".join((self._data, *self._kept, footer))
+        return b"".join((self._data, *self._uncopied, footer))
 
     @property
     def empty(self) -> bool:
@@ -75,8 +75,8 @@ class Batch:
         slots = self.slots
         if slots.keys().isdisjoint(range(block, block + count)):
             first = len(slots)
-            if _worth_keeping(data):
-                self._kept.append(data)
+            if _should_avoid_copy(data):
+                self._uncopied.append(data)
             else:
                 self.data.extend(data)
             slots.update(zip(range(block, block + count), range(first, first + count), strict=True))
@@ -88,7 +88,7 @@ class Batch:
 
     def can_zero(self, block: int, count: int) -> bool:
         """Return True if `zero` may be called with this run."""
-        if len(self.zeros) + STRETCHES_MAX > ZERO_RUNS_MAX or count > COUNT_MAX:
+        if len(self.zeros) + WRITE_ZERO_RUNS_MAX > ZERO_RUNS_MAX or count > COUNT_MAX:
             return False
         if count <= len(self.slots):
             return self.slots.keys().isdisjoint(range(block, block + count))
@@ -130,23 +130,25 @@ class Batch:
         return Entry(DATA, branch, sequence, time_us, size, blocks, self.runs())
 
 
-def _worth_keeping(data: memoryview) -> bool:
+def _should_avoid_copy(data: memoryview) -> bool:
     """Return True if `data` is long and covers most of the buffer that it pins."""
-    return len(data) >= ZERO_STRETCH * BLOCK_BYTES and 2 * len(data) >= memoryview(data.obj).nbytes
+    return (
+        len(data) >= ZERO_RUN_BLOCKS * BLOCK_BYTES and 2 * len(data) >= memoryview(data.obj).nbytes
+    )
 
 
 def cut_zeros(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
     """Split whole blocks into (block, count, is_zero) runs.
 
-    Zero runs consist of aligned all-zero stretches of ZERO_STRETCH blocks, which need not be
+    Zero runs consist of aligned all-zero stretches of ZERO_RUN_BLOCKS blocks, which need not be
     stored. The check is cheap, because a stretch with data usually differs in its first bytes.
     """
     stretches: list[tuple[int, int, bool]] = []
     at, end = block, block + len(data) // BLOCK_BYTES
     while at < end:
-        upto = min(end, (at // ZERO_STRETCH + 1) * ZERO_STRETCH)
+        upto = min(end, (at // ZERO_RUN_BLOCKS + 1) * ZERO_RUN_BLOCKS)
         part = data[(at - block) * BLOCK_BYTES : (upto - block) * BLOCK_BYTES]
-        zero = upto - at == ZERO_STRETCH and part == _ZEROS
+        zero = upto - at == ZERO_RUN_BLOCKS and part == _ZEROS
         if stretches and stretches[-1][2] == zero:
             stretches[-1] = (stretches[-1][0], stretches[-1][1] + upto - at, zero)
         else:

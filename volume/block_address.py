@@ -1,6 +1,6 @@
 """Block addresses, which pack a log object and an offset into one integer. Pure.
 
-An address (`place`) is `object number << 10 | offset`, with the offset in blocks from the start of
+An address is `object number << 10 | offset`, with the offset in blocks from the start of
 the object's data. Object numbers are log sequence numbers starting at 1, so address 0 means never
 written. The offset HOLE means that this log entry zeroed the block. Address arrays are numpy
 uint64.
@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-Places = NDArray[np.uint64]
+Addresses = NDArray[np.uint64]
 # Blocks of one object in order, as (address, position in the request).
 Group = list[tuple[int, int]]
 
@@ -30,26 +30,26 @@ assert DATA_BLOCKS_MAX + GAP_BLOCKS < HOLE
 
 
 class Run(NamedTuple):
-    """`length` blocks from `block` on, stored contiguously at `place` or all holes."""
+    """`length` blocks from `block` on, stored contiguously at `address` or all holes."""
 
     block: int
     length: int
-    place: int
+    address: int
 
     @property
     def object_number(self) -> int:
         """The log entry that wrote the run, or 0 if it was never written."""
-        return self.place >> OFFSET_BITS
+        return self.address >> OFFSET_BITS
 
     @property
     def offset(self) -> int:
         """Offset of the run in its object's data, in blocks."""
-        return self.place & HOLE
+        return self.address & HOLE
 
     @property
     def data(self) -> bool:
         """Whether the run holds stored data."""
-        return holds_data(self.place)
+        return holds_data(self.address)
 
 
 def address_of(object_number: int, offset: int) -> int:
@@ -62,13 +62,13 @@ def holds_data(address: int) -> bool:
     return address != NEVER and address & HOLE != HOLE
 
 
-def data_mask(places: Places) -> NDArray[np.bool_]:
+def data_mask(places: Addresses) -> NDArray[np.bool_]:
     """Return a mask of the addresses that hold data."""
     mask: NDArray[np.bool_] = (places != NEVER) & (places & np.uint64(HOLE) != HOLE)
     return mask
 
 
-def runs_of(first: int, places: Places) -> list[Run]:
+def runs_of(first: int, places: Addresses) -> list[Run]:
     """Group the addresses of consecutive blocks, starting at `first`, into runs."""
     count = len(places)
     if count <= 1:
@@ -79,12 +79,12 @@ def runs_of(first: int, places: Places) -> list[Run]:
     return [Run(first + low, high - low, int(places[low])) for low, high in pairwise(cuts)]
 
 
-def run_count(places: Places) -> int:
+def run_count(places: Addresses) -> int:
     """Count the runs, treating each hole and each unwritten block as its own run."""
     return 1 + int(np.count_nonzero(places[1:] != places[:-1] + np.uint64(1)))
 
 
-def groups_of(places: Places) -> list[Group]:
+def groups_of(places: Addresses) -> list[Group]:
     """Group stored blocks by object and proximity, one group per read.
 
     Reading a few extra blocks is cheaper than another call.

@@ -49,7 +49,7 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
     leaves: bytes  # Packed LEAF_ROW rows.
     ledger: bytes
 
-    def places(self) -> dict[int, LeafAddress]:
+    def leaf_addresses(self) -> dict[int, LeafAddress]:
         """Return the location of every leaf, or raise Corrupt if the root is invalid."""
         if len(self.leaves) % LEAF_ROW.itemsize:
             raise _bad("has a truncated row")
@@ -62,7 +62,7 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
         return locations
 
 
-def pack_places(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
+def pack_leaf_addresses(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
     """Pack leaf locations as a tuple of parts and rows that index into it."""
     numbers: dict[Part, int] = {}
     rows = [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from volume.checkpoint import LeafAddress, Root, encode_delta, encode_root, pack_places
+from volume.checkpoint import LeafAddress, Root, encode_delta, encode_root, pack_leaf_addresses
 from volume.context import VolumeContext
 from volume.entry import Entry, encode_footer
 from volume.log_state import Progress
@@ -21,9 +21,9 @@ class Checkpointer:
     """Checkpoint writer for one attachment, or for a volume being rewritten."""
 
     def __init__(
-        self, site: VolumeContext, volume: str, recovered: Recovered, checkpoint: Checkpoint
+        self, context: VolumeContext, volume: str, recovered: Recovered, checkpoint: Checkpoint
     ) -> None:
-        self._site = site
+        self._context = context
         self._volume = volume
         self._progress: Progress = recovered.progress
         self._leaves = dict(recovered.leaves)
@@ -53,7 +53,7 @@ class Checkpointer:
         """Return True if a base is cheap, or recovery would replay too much without it."""
         if not fresh:
             return False
-        tuning, extents = self._site.tuning, self._progress.map
+        tuning, extents = self._context.tuning, self._progress.map
         runs = self._base_runs + sum(len(entry.runs) for entry in fresh)
         leaf_bytes = sum(extents.leaves[number].memory_bytes for number in extents.dirty)
         limit = max(tuning.delta_runs, extents.memory_bytes // 512)
@@ -62,7 +62,7 @@ class Checkpointer:
 
     def _part(self, position: int) -> Part:
         """Return a new, unique part name."""
-        mark = self._site.env.random_bytes(4).hex()
+        mark = self._context.env.random_bytes(4).hex()
         return Part(self._volume, f"{MAP_PREFIX}{position:012x}-{mark}")
 
     async def _store_base(self) -> Checkpoint:
@@ -71,7 +71,7 @@ class Checkpointer:
         extents.coarsen()
         if (
             len({address.part for address in self._leaves.values()})
-            >= self._site.tuning.parts_max // 2
+            >= self._context.tuning.parts_max // 2
         ):
             extents.dirty = set(extents.leaves)
         part = self._part(progress.position)
@@ -81,13 +81,13 @@ class Checkpointer:
             places[number] = LeafAddress(part, at, len(raw))
             raws.append(raw)
             at += len(raw)
-        leaf_parts, rows = pack_places(places)
+        leaf_parts, rows = pack_leaf_addresses(places)
         position, size, time_us = progress.position, progress.size, progress.time_us
         ledger = progress.ledger.encode()
         root = Root(position, size, time_us, extents.leaf_blocks, leaf_parts, rows, ledger)
         extents.dirty = set()
         body = b"".join((*raws, encode_root(root)))
-        await self._site.objects.add(part.volume, part.name, body, MARK)
+        await self._context.objects.add(part.volume, part.name, body, MARK)
         self._leaves, self._base_runs, self._tail = places, 0, []
         return Checkpoint(position, time_us, part, (), tuple({*leaf_parts, part}))
 
@@ -95,14 +95,14 @@ class Checkpointer:
         """Store the footers since the last checkpoint, absorbing a short previous delta."""
         old, tail = self.last, list(self._tail)
         deltas = list(old.deltas)
-        if deltas and sum(map(len, tail)) < self._site.tuning.delta_bytes:
+        if deltas and sum(map(len, tail)) < self._context.tuning.delta_bytes:
             deltas.pop()
         else:
             tail = []
         tail += [encode_footer(entry) for entry in fresh]
         position = fresh[-1].sequence
         part = self._part(position)
-        await self._site.objects.add(part.volume, part.name, encode_delta(tail), MARK)
+        await self._context.objects.add(part.volume, part.name, encode_delta(tail), MARK)
         self._base_runs += sum(len(entry.runs) for entry in fresh)
         self._tail = tail
         deltas.append(part)

@@ -23,6 +23,6 @@ class VolumeContext(NamedTuple):
     tuning: Tuning
 
 
-def site_of(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> VolumeContext:
+def create_context(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> VolumeContext:
     """Build a VolumeContext."""
     return VolumeContext(env, objects, Recovery(objects, tuning), States(objects), keys, tuning)

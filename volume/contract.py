@@ -91,15 +91,15 @@ class VolumeInfo(msgspec.Struct, frozen=True):
     service: str = ""  # The service that created the volume, if known.
 
 
-class Taken(IntEnum):
+class WriteAcceptance(IntEnum):
     """Result of a non-blocking write."""
 
     NO = 0  # Not accepted. The caller must use `write`.
     YES = 1
-    TOLD_LATER = 2  # Accepted. The callback will signal when to reply to the client.
+    DEFERRED = 2  # Accepted. The callback will signal when to reply to the client.
 
 
-Told = Callable[[bool], None]
+WriteCallback = Callable[[bool], None]
 Mark = int  # A position in a journal, in the journal's own units.
 
 
@@ -150,7 +150,9 @@ class Disk(Protocol):
         """
         ...
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         """Accept a small write without blocking, if possible.
 
         The errors are those of `write`.
@@ -271,7 +273,7 @@ class Volumes(Protocol):
         """Return the volume's state as last written."""
         ...
 
-    async def everything(self) -> list[VolumeInfo]:
+    async def list_all(self) -> list[VolumeInfo]:
         """List the service's volumes in ID order. Each costs one read of the store."""
         ...
 

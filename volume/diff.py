@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import numpy as np
 
-from volume.block_address import Places, Run, holds_data, runs_of
+from volume.block_address import Addresses, Run, holds_data, runs_of
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent
 from volume.entry import Entry
@@ -15,17 +15,17 @@ from volume.log_state import spans
 from volume.mover import origins
 from volume.recovery import Recovered
 
-ENTRIES_KEPT = 256
+CACHED_ENTRIES_MAX = 256
 
 
 async def differences(
-    site: VolumeContext, older: Recovered | None, newer: Recovered, size: int
+    context: VolumeContext, older: Recovered | None, newer: Recovered, size: int
 ) -> AsyncIterator[Extent]:
     """Yield, in order, the extents that a different entry wrote in `newer`.
 
     Data that the garbage collector only moved is not a difference.
     """
-    compare = _Comparison(site, older, newer)
+    compare = _Comparison(context, older, newer)
     last: Extent | None = None
     for block in compare.spans():
         async for low, length, data in compare.span(block):
@@ -44,8 +44,8 @@ async def differences(
 
 
 class _Comparison:
-    def __init__(self, site: VolumeContext, older: Recovered | None, newer: Recovered) -> None:
-        self._site = site
+    def __init__(self, context: VolumeContext, older: Recovered | None, newer: Recovered) -> None:
+        self._context = context
         self._older = older
         self._newer = newer
         self._step = newer.progress.map.leaf_blocks
@@ -70,17 +70,19 @@ class _Comparison:
         """Yield (block, count, has_data) for each difference in one span."""
         empty = ExtentMap(self._step)
         before = empty if self._older is None else self._older.progress.map
-        left = before.places(block, self._step)
-        right = self._newer.progress.map.places(block, self._step)
+        left = before.addresses(block, self._step)
+        right = self._newer.progress.map.addresses(block, self._step)
         for low, high in spans(left != right):
-            for at, length in _alike(right[low:high]):
+            for at, length in _uniform_runs(right[low:high]):
                 address = int(right[low + at])
                 first = block + low + at
                 old = left[low + at : low + at + length]
-                for skip, count in await self._really(first, old, address):
+                for skip, count in await self._differing_runs(first, old, address):
                     yield first + skip, count, holds_data(address)
 
-    async def _really(self, block: int, old: Places, address: int) -> list[tuple[int, int]]:
+    async def _differing_runs(
+        self, block: int, old: Addresses, address: int
+    ) -> list[tuple[int, int]]:
         """Return (first, length) of the parts of a run that stem from different writes."""
         length = len(old)
         if self._older is None or not holds_data(address):
@@ -103,16 +105,16 @@ class _Comparison:
             return [number] * run.length
         entry = self._entries.get(number)
         if entry is None:
-            loaded = await self._site.recovery.entry(log.table.row(number), number)
+            loaded = await self._context.recovery.entry(log.table.row(number), number)
             if loaded is None:
                 return [number] * run.length
-            if len(self._entries) >= ENTRIES_KEPT:
+            if len(self._entries) >= CACHED_ENTRIES_MAX:
                 self._entries.clear()
             entry = self._entries[number] = loaded
         return [origin for part, origin in sorted(origins(entry, run)) for _ in range(part.length)]
 
 
-def _alike(places: Places) -> list[tuple[int, int]]:
+def _uniform_runs(places: Addresses) -> list[tuple[int, int]]:
     """Return (first, length) of each contiguous run of data, holes or unwritten blocks."""
     runs: list[tuple[int, int]] = []
     for at, address in enumerate(places.tolist()):

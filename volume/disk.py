@@ -10,7 +10,7 @@ from volume.block_address import NEVER
 from volume.branch import Row
 from volume.cipher import BlockCipher
 from volume.context import VolumeContext
-from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, Taken, Told
+from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, WriteAcceptance, WriteCallback
 from volume.entry import Entry
 from volume.log import Log
 from volume.maintenance import Maintenance
@@ -31,10 +31,10 @@ def blocks_of(offset: int, length: int) -> tuple[int, int]:
     return first, -(-(offset + length) // BLOCK_BYTES) - first
 
 
-def window_of(site: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
+def window_of(context: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
     """Build the read window for a recovered log."""
-    tuning = site.tuning
-    reader = Reader(site.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
+    tuning = context.tuning
+    reader = Reader(context.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
     return Window(
         recovered.progress,
         recovered.table,
@@ -47,11 +47,11 @@ def window_of(site: VolumeContext, recovered: Recovered, cipher: BlockCipher | N
 class Differences:
     """Finder of the blocks that clients changed after a log position."""
 
-    def __init__(self, site: VolumeContext, window: Window, state: State) -> None:
-        self._site = site
+    def __init__(self, context: VolumeContext, window: Window, state: State) -> None:
+        self._context = context
         self._window = window
         self._reverts = state.reverts
-        self._known: dict[int, Entry] = {}
+        self._entries: dict[int, Entry] = {}
 
     async def extents(self, since: int, offset: int, length: int) -> list[Extent]:
         """Implement `Disk.changed`. If a revert undid `since`, everything is changed."""
@@ -60,7 +60,7 @@ class Differences:
         extents: list[Extent] = []
         for run in self._window.progress.map.runs(first, count):
             number = run.object_number
-            if run.place == NEVER or number <= since:
+            if run.address == NEVER or number <= since:
                 _join(extents, run.block, run.length, data=check_all)
             elif not self._window.progress.ledger.moved(number):
                 _join(extents, run.block, run.length, data=True)
@@ -73,14 +73,14 @@ class Differences:
 
     async def _origin(self, number: int, offset: int) -> int:
         """Return the entry in which a client wrote the block that the collector moved."""
-        entry = self._known.get(number)
+        entry = self._entries.get(number)
         if entry is None:
-            loaded = await self._site.recovery.entry(self._window.table.row(number), number)
+            loaded = await self._context.recovery.entry(self._window.table.row(number), number)
             if loaded is None:
                 return number
-            if len(self._known) > 256:
-                self._known.clear()
-            entry = self._known[number] = loaded
+            if len(self._entries) > 256:
+                self._entries.clear()
+            entry = self._entries[number] = loaded
         for run in entry.runs:
             if run.offset <= offset < run.offset + run.length:
                 return run.origin
@@ -120,7 +120,7 @@ class ViewDisk:
 
     def __init__(
         self,
-        site: VolumeContext,
+        context: VolumeContext,
         window: Window,
         state: State,
         size: int,
@@ -128,8 +128,8 @@ class ViewDisk:
     ) -> None:
         self._window = window
         self._size = size
-        self._let_go = release
-        self._differences = Differences(site, window, state)
+        self._release = release
+        self._differences = Differences(context, window, state)
 
     @property
     def size(self) -> int:
@@ -159,9 +159,11 @@ class ViewDisk:
         del offset, data, durable
         raise Refused("ReadOnly", "a read-only view of a volume cannot be written")
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         del offset, data, on_done
-        return Taken.NO
+        return WriteAcceptance.NO
 
     def check(self) -> None:
         """Do nothing, because a view cannot be fenced."""
@@ -196,8 +198,8 @@ class ViewDisk:
 
     async def close(self) -> None:
         self._window.close()
-        if self._let_go is not None:
-            await self._let_go()
+        if self._release is not None:
+            await self._release()
 
 
 class LogDisk:
@@ -205,22 +207,22 @@ class LogDisk:
 
     def __init__(
         self,
-        site: VolumeContext,
+        context: VolumeContext,
         row: Row,
         state: State,
         recovered: Recovered,
         cipher: BlockCipher | None,
     ) -> None:
-        self._site = site
+        self._context = context
         self.volume_id = row.volume
         self._row = row
         self.upkeep: Maintenance
-        self._window = window_of(site, recovered, cipher)
-        self._writer = Writer(site, row, self._window, size=state.size, noted=self._noted)
+        self._window = window_of(context, recovered, cipher)
+        self._writer = Writer(context, row, self._window, size=state.size, noted=self._on_committed)
         self.upkeep = Maintenance(
-            site, row, recovered, state, self._writer.log, self._window.reader
+            context, row, recovered, state, self._writer.log, self._window.reader
         )
-        self._differences = Differences(site, self._window, state)
+        self._differences = Differences(context, self._window, state)
         self._confirmed_s = asyncio.get_running_loop().time()
         self._confirming: asyncio.Task[None] | None = None
         self._closed = False
@@ -238,8 +240,8 @@ class LogDisk:
         """The window used for reading."""
         return self._window
 
-    def _noted(self, entry: Entry) -> None:
-        self.upkeep.noted(entry)
+    def _on_committed(self, entry: Entry) -> None:
+        self.upkeep.on_committed(entry)
 
     @property
     def log(self) -> Log:
@@ -269,16 +271,16 @@ class LogDisk:
         A write would detect a takeover without this check.
         """
         if self._confirming is None:
-            self._confirming = asyncio.get_running_loop().create_task(self._look())
-            self._confirming.add_done_callback(self._looked)
+            self._confirming = asyncio.get_running_loop().create_task(self._poll_ownership())
+            self._confirming.add_done_callback(self._on_poll_done)
         await asyncio.shield(self._confirming)
 
-    async def _look(self) -> None:
+    async def _poll_ownership(self) -> None:
         now_s = asyncio.get_running_loop().time()
         await self._check_ownership()
         self._confirmed_s = now_s
 
-    def _looked(self, task: asyncio.Task[None]) -> None:
+    def _on_poll_done(self, task: asyncio.Task[None]) -> None:
         self._confirming = None
         if not task.cancelled():
             task.exception()  # Mark the exception as retrieved. The waiters receive it.
@@ -290,7 +292,7 @@ class LogDisk:
         """
         self._writer.log.check()
         try:
-            state = (await self._site.states.load(self.volume_id)).state
+            state = (await self._context.states.load(self.volume_id)).state
             gone = state.deleted or state.writer != self._row.branch
         except NotFound:
             gone = True
@@ -317,11 +319,13 @@ class LogDisk:
         if durable:
             await self.flush()
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         if offset % BLOCK_BYTES or len(data) % BLOCK_BYTES:
-            return Taken.NO
+            return WriteAcceptance.NO
         check_range(self.size, offset, len(data))
-        return self._writer.take(offset // BLOCK_BYTES, memoryview(data), on_done)
+        return self._writer.try_write(offset // BLOCK_BYTES, memoryview(data), on_done)
 
     def check(self) -> None:
         self._writer.log.check()
@@ -370,16 +374,16 @@ class LogDisk:
     async def extents(self, offset: int, length: int) -> list[Extent]:
         """Flush buffered writes, then return the data and hole extents."""
         check_range(self.size, offset, length)
-        await self._settle()
+        await self._flush_and_apply()
         return holes(self._window, offset, length)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
         """Flush buffered writes, then return the changed extents."""
         check_range(self.size, offset, length)
-        await self._settle()
+        await self._flush_and_apply()
         return await self._differences.extents(since, offset, length)
 
-    async def _settle(self) -> None:
+    async def _flush_and_apply(self) -> None:
         """Flush, and wait until the map reflects all earlier writes."""
         await self.flush()
         self._writer.log.catch_up()
@@ -393,7 +397,7 @@ class LogDisk:
                 "bytes",
             )
         self._writer.log.check()
-        await self._site.states.change(self.volume_id, lambda state: grown(state, size))
+        await self._context.states.change(self.volume_id, lambda state: grown(state, size))
         self._writer.size = max(self._writer.size, size)
 
     async def hold(self) -> None:
@@ -408,7 +412,7 @@ class LogDisk:
         if self._closed:
             return
         try:
-            await self._settle()
+            await self._flush_and_apply()
             await self.upkeep.stop()
             await self.upkeep.release_dead_data()
         finally:

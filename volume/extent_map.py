@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from volume.block_address import NEVER, OFFSET_BITS, Places, Run, data_mask, holds_data, runs_of
+from volume.block_address import NEVER, OFFSET_BITS, Addresses, Run, data_mask, holds_data, runs_of
 from volume.leaf import Displaced, Leaf, count_objects
 
 LEAF_BLOCKS = 16_384  # 64 MiB
@@ -31,15 +31,15 @@ class ExtentMap:
         """Bytes used by the leaves' arrays, excluding about 250 bytes per leaf object."""
         return sum(leaf.memory_bytes for leaf in self.leaves.values())
 
-    def place(self, block: int) -> int:
+    def address(self, block: int) -> int:
         """Return the address of one block."""
         leaf = self.leaves.get(block // self.leaf_blocks)
-        return NEVER if leaf is None else leaf.place(block % self.leaf_blocks)
+        return NEVER if leaf is None else leaf.address(block % self.leaf_blocks)
 
-    def places(self, block: int, count: int) -> Places:
+    def addresses(self, block: int, count: int) -> Addresses:
         """Return the address of each block of a short run."""
         parts = [
-            np.zeros(number, np.uint64) if leaf is None else leaf.places(low, low + number)
+            np.zeros(number, np.uint64) if leaf is None else leaf.addresses(low, low + number)
             for leaf, low, number, _ in self._cut(block, count)
         ]
         return parts[0] if len(parts) == 1 else np.concatenate(parts)
@@ -47,9 +47,9 @@ class ExtentMap:
     def stores(self, block: int, count: int) -> bool:
         """Return True if any block of the run holds data."""
         if count == 1:  # A numpy call costs more than a whole small read.
-            return holds_data(self.place(block))
+            return holds_data(self.address(block))
         return any(
-            leaf is not None and bool(data_mask(leaf.places(low, low + size)).any())
+            leaf is not None and bool(data_mask(leaf.addresses(low, low + size)).any())
             for leaf, low, size, _ in self._cut_sparse(block, count)
         )
 
@@ -70,9 +70,9 @@ class ExtentMap:
             if leaf is None:
                 leaf_runs = [Run(first, size, NEVER)]
             elif size == 1:
-                leaf_runs = [Run(first, 1, leaf.place(low))]
+                leaf_runs = [Run(first, 1, leaf.address(low))]
             else:
-                leaf_runs = runs_of(first, leaf.places(low, low + size))
+                leaf_runs = runs_of(first, leaf.addresses(low, low + size))
             if last is not None and _follows(last, leaf_runs[0]):
                 leaf_runs[0] = last._replace(length=last.length + leaf_runs[0].length)
             elif last is not None:
@@ -112,7 +112,7 @@ class ExtentMap:
                 if holds_data(address):
                     self._begin(number, low, size, address).assign(low, size, address)
             else:
-                count_objects(leaf.places(low, low + size), 1, displaced)
+                count_objects(leaf.addresses(low, low + size), 1, displaced)
                 clears_leaf = size == self.leaf_blocks and not holds_data(address)
                 target_leaf = self._begin(number, low, size, address) if clears_leaf else leaf
                 target_leaf.assign(low, size, address)
@@ -122,7 +122,7 @@ class ExtentMap:
         return displaced
 
     def _begin(self, number: int, low: int, size: int, address: int) -> Leaf:
-        leaf = self.leaves[number] = Leaf.suited(self.leaf_blocks, low, size, address)
+        leaf = self.leaves[number] = Leaf.for_run(self.leaf_blocks, low, size, address)
         self.dirty.add(number)
         return leaf
 
@@ -133,7 +133,7 @@ class ExtentMap:
             if holds_data(address):
                 self._begin(number, low, 1, address).assign(low, 1, address)
             return {}
-        old = leaf.place(low)
+        old = leaf.address(low)
         leaf.assign(low, 1, address)
         self.dirty.add(number)
         return {old >> OFFSET_BITS: 1} if holds_data(old) else {}
@@ -143,9 +143,9 @@ class ExtentMap:
         counts: Displaced = {}
         leaves = list(self.leaves.values())
         for low in range(0, len(leaves), LEAVES_COUNTED):
-            by_granule: dict[int, list[Places]] = {}
+            by_granule: dict[int, list[Addresses]] = {}
             for leaf in leaves[low : low + LEAVES_COUNTED]:
-                by_granule.setdefault(leaf.granule, []).append(leaf.granule_places())
+                by_granule.setdefault(leaf.granule, []).append(leaf.granule_addresses())
             for granule, arrays in by_granule.items():
                 count_objects(np.concatenate(arrays), granule, counts)
         return counts
@@ -158,5 +158,5 @@ class ExtentMap:
 
 def _follows(left: Run, right: Run) -> bool:
     if left.data:
-        return right.data and right.place == left.place + left.length
-    return right.place == left.place
+        return right.data and right.address == left.address + left.length
+    return right.address == left.address

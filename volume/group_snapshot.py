@@ -32,7 +32,7 @@ class _Observation(NamedTuple):
     end: LogEnd
 
 
-async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> list[Pin]:
+async def cut(context: VolumeContext, members: Sequence[Member], load: Load) -> list[Pin]:
     """Snapshot all members at one instant and return their pins in order.
 
     Raises:
@@ -44,16 +44,16 @@ async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> lis
             return [pin for pin in pins if pin is not None]
         for member, pin in zip(members, pins, strict=True):
             if pin is not None:
-                await _drop(site, member)
-        before = [await _see(site, member, load) for member in members]
-        after = [await _see(site, member, load) for member in members]
+                await _drop(context, member)
+        before = [await _observe(context, member, load) for member in members]
+        after = [await _observe(context, member, load) for member in members]
         if [observation.end.position for observation in before] != [
             observation.end.position for observation in after
         ]:
             continue
         try:
             return [
-                await _pin(site, member, observation)
+                await _pin(context, member, observation)
                 for member, observation in zip(members, after, strict=True)
             ]
         except Conflict:
@@ -63,21 +63,21 @@ async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> lis
     )
 
 
-async def _see(site: VolumeContext, member: Member, load: Load) -> _Observation:
+async def _observe(context: VolumeContext, member: Member, load: Load) -> _Observation:
     state = await load(member.volume)
-    return _Observation(state, await find_end(site, state))
+    return _Observation(state, await find_end(context, state))
 
 
-async def _drop(site: VolumeContext, member: Member) -> None:
-    await site.states.change(
+async def _drop(context: VolumeContext, member: Member) -> None:
+    await context.states.change(
         member.volume, lambda state: without_pin(state, SNAPSHOT, member.snapshot)
     )
 
 
-async def _pin(site: VolumeContext, member: Member, observation: _Observation) -> Pin:
+async def _pin(context: VolumeContext, member: Member, observation: _Observation) -> Pin:
     """Pin exactly the observed log end, or raise Conflict("Passed") if unsafe now."""
     old, end = observation
-    now_us = site.env.wall_us()
+    now_us = context.env.wall_us()
 
     def change(state: State) -> State:
         existing = state.pin(SNAPSHOT, member.snapshot)
@@ -89,4 +89,4 @@ async def _pin(site: VolumeContext, member: Member, observation: _Observation) -
         pin = Pin(SNAPSHOT, member.snapshot, end.position, state.size, now_us, state.newest)
         return changed(with_pin(state, pin), rows=end.table.rows)
 
-    return (await site.states.change(member.volume, change)).snapshot(member.snapshot)
+    return (await context.states.change(member.volume, change)).snapshot(member.snapshot)

@@ -28,14 +28,14 @@ from volume.objects import Objects
 
 _DOMAIN = b"ringstack volume 1/"
 _ID = re.compile(r"[0-9a-f]{32}\Z")
-ROOM = ".keys"  # Not a valid volume name, so it cannot collide.
+CONTAINER = ".keys"  # Not a valid volume name, so it cannot collide.
 MARK = "key"
 
 
 class KeyStore(Protocol):
     """Interface of a store for volume keys."""
 
-    async def make(self, key_id: str, user: str) -> None:
+    async def create(self, key_id: str, user: str) -> None:
         """Create a random key for `user`, or add the user if the key already exists."""
         ...
 
@@ -69,7 +69,7 @@ class MemoryKeys:
         self._env = env
         self._keys: dict[str, _KeyRecord] = {}
 
-    async def make(self, key_id: str, user: str) -> None:
+    async def create(self, key_id: str, user: str) -> None:
         if key_id not in self._keys:
             self._keys[key_id] = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset())
         await self.share(key_id, user)
@@ -116,7 +116,7 @@ class StoreKeys:
             Corrupt: The stored key fails verification.
         """
         try:
-            piece = await self._objects.find(ROOM, _checked(key_id))
+            piece = await self._objects.find(CONTAINER, _checked(key_id))
         except NotFound:
             raise _absent(key_id) from None
         record = self._opened(key_id, bytes(piece.inline or b""))
@@ -148,14 +148,14 @@ class StoreKeys:
             + key.cipher.encrypt(nonce, msgspec.msgpack.encode(record), _bound(key_id))
         )
 
-    async def make(self, key_id: str, user: str) -> None:
+    async def create(self, key_id: str, user: str) -> None:
         record = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset({user}))
         sealed = self._sealed(_checked(key_id), record)
         try:
-            await self._objects.add(ROOM, key_id, sealed, MARK)
+            await self._objects.add(CONTAINER, key_id, sealed, MARK)
         except NotFound:  # This is the first key, so its container does not exist yet.
-            await self._objects.make(ROOM, None)
-            await self.make(key_id, user)
+            await self._objects.create_container(CONTAINER, None)
+            await self.create(key_id, user)
         except PreconditionFailed:
             await self.share(key_id, user)
 
@@ -171,7 +171,7 @@ class StoreKeys:
         except NotFound:
             return
         if not left:
-            await self._objects.remove(ROOM, key_id)
+            await self._objects.remove(CONTAINER, key_id)
 
     async def _change(
         self, key_id: str, change: Callable[[frozenset[str]], frozenset[str]]
@@ -185,7 +185,7 @@ class StoreKeys:
             users = change(record.users)
             updated = _KeyRecord(record.key if users else b"", users)
             try:
-                await self._objects.swap(ROOM, key_id, self._sealed(key_id, updated), tag)
+                await self._objects.swap(CONTAINER, key_id, self._sealed(key_id, updated), tag)
             except PreconditionFailed:
                 continue
             return users

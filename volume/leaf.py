@@ -15,7 +15,7 @@ import struct
 import numpy as np
 
 from core.errors import Corrupt
-from volume.block_address import HOLE, NEVER, OFFSET_BITS, Places, data_mask, holds_data
+from volume.block_address import HOLE, NEVER, OFFSET_BITS, Addresses, data_mask, holds_data
 
 _HEAD = struct.Struct("<IBxxxQ")  # Granule, bytes per number, base.
 # Range of object numbers that a four-byte leaf can represent.
@@ -43,7 +43,7 @@ class Leaf:
         self.values: Values = np.zeros(blocks // granule, dtype=np.uint32)
 
     @staticmethod
-    def suited(blocks: int, low: int, count: int, address: int) -> Leaf:
+    def for_run(blocks: int, low: int, count: int, address: int) -> Leaf:
         """Create an empty leaf that can take this run without being refined."""
         granule = min(low_bit(low | count | blocks), blocks)
         if holds_data(address):
@@ -55,7 +55,7 @@ class Leaf:
         """Bytes used by the array of addresses."""
         return self.values.nbytes
 
-    def place(self, index: int) -> int:
+    def address(self, index: int) -> int:
         """Return the address of one block."""
         value = int(self.values[index // self.granule])
         if value == NEVER:
@@ -63,7 +63,7 @@ class Leaf:
         value += self.base
         return value + index % self.granule if value & HOLE != HOLE else value
 
-    def places(self, low: int, high: int) -> Places:
+    def addresses(self, low: int, high: int) -> Addresses:
         """Return the addresses of blocks [low, high)."""
         granule = self.granule
         first = low // granule
@@ -76,7 +76,7 @@ class Leaf:
         spread += steps * data_mask(spread)
         return spread[low - first * granule : high - first * granule]
 
-    def granule_places(self) -> Places:
+    def granule_addresses(self) -> Addresses:
         """Return the address of the first block of every granule."""
         values = self.values.astype(np.uint64)
         values[values != NEVER] += np.uint64(self.base)
@@ -111,7 +111,7 @@ class Leaf:
             self.values, self.base = wide, 0
 
     def _refine(self, granule: int) -> None:
-        spread = self.places(0, self.blocks)[::granule]
+        spread = self.addresses(0, self.blocks)[::granule]
         if self.values.dtype == np.uint32:
             spread[spread != NEVER] -= np.uint64(self.base)
             self.values = spread.astype(np.uint32)
@@ -128,7 +128,7 @@ class Leaf:
             self._narrow()
 
     def _joins(self) -> bool:
-        values = self.granule_places()
+        values = self.granule_addresses()
         left, right = values[::2], values[1::2]
         steps = data_mask(left) * np.uint64(self.granule)
         if self.granule >= DATA_GRANULE_MAX and bool(steps.any()):
@@ -172,7 +172,7 @@ class Leaf:
         return leaf
 
 
-def count_objects(places: Places, granule: int, counts: Displaced) -> None:
+def count_objects(places: Addresses, granule: int, counts: Displaced) -> None:
     """Add each object's block count to `counts`, with `granule` blocks per address."""
     objects = places[data_mask(places)] >> np.uint64(OFFSET_BITS)
     if not len(objects):

@@ -28,7 +28,7 @@ from core.errors import (
 )
 from core.limits import INLINE_BYTES_MAX
 from volume.branch import Row, entry_name
-from volume.contract import Fenced, Told
+from volume.contract import Fenced, WriteCallback
 from volume.entry import END, Entry
 from volume.objects import DATA_MARK, Objects
 from volume.recovery import Recovery
@@ -37,7 +37,7 @@ log = logging.getLogger("ringstack.volume")
 
 RETRY_S = 0.05
 RETRY_MAX_S = 2.0
-MOMENT_S = 0.01
+CATCH_UP_DELAY_S = 0.01
 
 
 class Payload(Protocol):
@@ -52,7 +52,7 @@ class Ticket:
     """A queued log entry. `number` is its sequence number once it is committed."""
 
     def __init__(self, cargo: Payload) -> None:
-        self.cargo = cargo
+        self.payload = cargo
         self.entry: Entry | None = None
         # The full object, kept until it is stored. Small bodies are kept afterwards too.
         self.body = b""
@@ -60,21 +60,21 @@ class Ticket:
         self.pause_s = RETRY_S  # Delay before the next retry.
         self.number = 0
         self.waiting: list[asyncio.Future[None]] = []
-        self._told: Told | None = None
+        self._callback: WriteCallback | None = None
 
     def commit(self, number: int) -> None:
         """Mark the entry as committed and wake its waiters."""
         self.number = number
-        self.answer(durable=True)
+        self.notify(durable=True)
         _wake(self.waiting)
 
-    def tell(self, callback: Told) -> None:
+    def set_callback(self, callback: WriteCallback) -> None:
         """Register a callback for commit or failure. A later flush reports the error."""
-        self._told = callback
+        self._callback = callback
 
-    def answer(self, *, durable: bool) -> None:
+    def notify(self, *, durable: bool) -> None:
         """Call the registered callback, at most once."""
-        callback, self._told = self._told, None
+        callback, self._callback = self._callback, None
         if callback is not None:
             callback(durable)
 
@@ -117,31 +117,31 @@ class Log:
         self._failed = failed
         self._broken = broken
         self._queue: deque[Ticket] = deque()
-        self._flying: deque[Ticket] = deque()
+        self._in_flight: deque[Ticket] = deque()
         # Committed entries not yet passed to the `committed` callback.
-        self._told: deque[Ticket] = deque()
+        self._unreported: deque[Ticket] = deque()
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._room: list[asyncio.Future[None]] = []
-        self._moment: asyncio.TimerHandle | None = None
+        self._capacity_waiters: list[asyncio.Future[None]] = []
+        self._catch_up_timer: asyncio.TimerHandle | None = None
         self.paused = False
         self.awaited = False  # Whether a caller is waiting for the `committed` callback.
         self.failure: RingstackError | None = None
-        self.trouble: RingstackError | None = None
+        self.last_error: RingstackError | None = None
 
     @property
     def busy(self) -> bool:
         """Whether any entry is in flight or queued."""
-        return bool(self._queue or self._flying)
+        return bool(self._queue or self._in_flight)
 
     @property
-    def crowded(self) -> bool:
+    def backlogged(self) -> bool:
         """Whether entries are queued behind the window, so that new ones must wait."""
         return bool(self._queue)
 
     @property
     def idle_slot(self) -> bool:
         """Whether a new entry would be sent immediately."""
-        return not self._queue and len(self._flying) < self._window and not self.paused
+        return not self._queue and len(self._in_flight) < self._window and not self.paused
 
     def send(self, cargo: Payload) -> Ticket:
         """Queue a payload as the next entry. Raise Fenced if the log is fenced."""
@@ -158,27 +158,27 @@ class Log:
 
     def pump(self) -> None:
         """Send as many queued entries as the window allows."""
-        while self._queue and len(self._flying) < self._window and not self.paused:
+        while self._queue and len(self._in_flight) < self._window and not self.paused:
             ticket, sequence = self._queue[0], self._next
             try:
-                ticket.entry, ticket.body = ticket.cargo.load(self._row.branch, sequence)
+                ticket.entry, ticket.body = ticket.payload.load(self._row.branch, sequence)
             except Exception as error:
                 self._break(sequence, error)
                 return
             self._queue.popleft()
             self._next += 1
-            self._flying.append(ticket)
+            self._in_flight.append(ticket)
             self._send(ticket)
             if "early-flush" in self._broken:
                 ticket.commit(sequence)
         if not self._queue:
-            _wake(self._room)
+            _wake(self._capacity_waiters)
 
     async def wait_for_capacity(self, timeout_s: float) -> None:
         """Wait until the queue is empty. May raise Fenced, Full or Unavailable."""
         while self._queue:
             self.check()
-            await self._within(self._room, timeout_s)
+            await self._within(self._capacity_waiters, timeout_s)
         self.check()
 
     async def durable(self, ticket: Ticket, timeout_s: float) -> int:
@@ -202,19 +202,19 @@ class Log:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         waiting.append(future)
-        timer = loop.call_later(timeout_s, self._too_late, future)
+        timer = loop.call_later(timeout_s, self._on_timeout, future)
         try:
             await future
         finally:
             timer.cancel()
 
-    def _too_late(self, future: asyncio.Future[None]) -> None:
-        _wake([future], self.why_late())
+    def _on_timeout(self, future: asyncio.Future[None]) -> None:
+        _wake([future], self.delay_error())
 
-    def why_late(self) -> RingstackError:
+    def delay_error(self) -> RingstackError:
         """Return the error that explains why an entry is not stored yet."""
-        if self.trouble is not None:
-            return copy_error(self.trouble)
+        if self.last_error is not None:
+            return copy_error(self.last_error)
         return Unavailable("NotDurable", "the volume log is stalled")
 
     def _send(self, ticket: Ticket) -> None:
@@ -226,7 +226,7 @@ class Log:
         task = asyncio.get_running_loop().create_task(adding)
         self._tasks.add(task)
         task.add_done_callback(partial(self._added, ticket))
-        if self._told:
+        if self._unreported:
             asyncio.get_running_loop().call_soon(self.catch_up)
 
     def _added(self, ticket: Ticket, task: asyncio.Task[object]) -> None:
@@ -237,31 +237,33 @@ class Log:
         if error is None:
             self._stored(ticket)
         elif self.failure is None:
-            overcoming = asyncio.get_running_loop().create_task(self._overcome(ticket, error))
+            overcoming = asyncio.get_running_loop().create_task(self._handle_failure(ticket, error))
             self._tasks.add(overcoming)
             overcoming.add_done_callback(self._tasks.discard)
 
     def _stored(self, ticket: Ticket) -> None:
         if ticket.stored:
             return
-        self.trouble = None
+        self.last_error = None
         ticket.stored = True
         if len(ticket.body) > INLINE_BYTES_MAX:
             ticket.body = b""
         self._advance()
 
-    async def _overcome(self, ticket: Ticket, error: BaseException) -> None:
+    async def _handle_failure(self, ticket: Ticket, error: BaseException) -> None:
         """Handle a failed store call: retry if it is transient, otherwise end the log."""
         assert ticket.entry is not None
         if isinstance(error, Unavailable):
-            self._note(error)
+            self._record_error(error)
             await asyncio.sleep(ticket.pause_s)
             ticket.pause_s = min(RETRY_MAX_S, 2 * ticket.pause_s)
             if self.failure is None:
                 self._send(ticket)
             return
         try:
-            if isinstance(error, PreconditionFailed) and await self._ours(ticket.entry):
+            if isinstance(error, PreconditionFailed) and await self._is_earlier_attempt(
+                ticket.entry
+            ):
                 self._stored(ticket)
             elif isinstance(error, PreconditionFailed | NotFound):
                 self.fail(Fenced(self._row.volume))
@@ -279,7 +281,7 @@ class Log:
         )
         self.fail(Bug("BrokenLog", "the attachment has failed; attach the volume again"))
 
-    async def _ours(self, entry: Entry) -> bool:
+    async def _is_earlier_attempt(self, entry: Entry) -> bool:
         """Return True if the existing object was stored by this log's earlier attempt."""
         while True:
             try:
@@ -291,66 +293,69 @@ class Log:
                 continue
             return existing is not None and existing.kind != END
 
-    def _note(self, error: RingstackError) -> None:
+    def _record_error(self, error: RingstackError) -> None:
         """Record a store error. Waiters get Full immediately, as other errors may pass."""
-        self.trouble = error
-        for ticket in (*self._flying, *self._queue):
-            ticket.answer(durable=False)
+        self.last_error = error
+        for ticket in (*self._in_flight, *self._queue):
+            ticket.notify(durable=False)
         if isinstance(error, Full):
-            for waiting in (*(ticket.waiting for ticket in self._flying), self._room):
+            for waiting in (
+                *(ticket.waiting for ticket in self._in_flight),
+                self._capacity_waiters,
+            ):
                 _wake(waiting, error)
 
     def _advance(self) -> None:
-        while self._flying and self._flying[0].stored:
-            ticket = self._flying.popleft()
+        while self._in_flight and self._in_flight[0].stored:
+            ticket = self._in_flight.popleft()
             assert ticket.entry is not None
             ticket.commit(ticket.entry.sequence)
-            self._told.append(ticket)
-        if self._told:
+            self._unreported.append(ticket)
+        if self._unreported:
             self._catch_up_soon()
         self.pump()
 
     def _catch_up_soon(self) -> None:
-        """Schedule `catch_up` now if the log is busy or awaited, else after MOMENT_S."""
+        """Schedule `catch_up` now if the log is busy or awaited, else after CATCH_UP_DELAY_S."""
         loop = asyncio.get_running_loop()
         if self.awaited or self.busy:
             loop.call_soon(self.catch_up)
-        elif self._moment is None:
-            self._moment = loop.call_later(MOMENT_S, self._moment_is_over)
+        elif self._catch_up_timer is None:
+            self._catch_up_timer = loop.call_later(CATCH_UP_DELAY_S, self._on_catch_up_timer)
 
-    def _moment_is_over(self) -> None:
-        self._moment = None
+    def _on_catch_up_timer(self) -> None:
+        self._catch_up_timer = None
         self.catch_up()
 
     def catch_up(self) -> None:
         """Pass committed entries to `committed`. Client replies have already been sent."""
-        while self._told:
-            self._committed(self._told.popleft())
+        while self._unreported:
+            self._committed(self._unreported.popleft())
 
     def fail(self, error: RingstackError) -> None:
         """End the log permanently and fail all pending entries with `error`."""
         if self.failure is not None:
             return
         self.failure = error
-        for ticket in [*self._flying, *self._queue]:
-            ticket.answer(durable=False)
+        for ticket in [*self._in_flight, *self._queue]:
+            ticket.notify(durable=False)
             _wake(ticket.waiting, error)
-        _wake(self._room, error)
+        _wake(self._capacity_waiters, error)
         self._queue.clear()
-        self._flying.clear()
+        self._in_flight.clear()
         self._failed(error)
 
-    async def settle(self) -> None:
+    async def drain(self) -> None:
         """Wait until no entry is in flight, ignoring queued ones."""
-        while self._flying and self.failure is None:
+        while self._in_flight and self.failure is None:
             await asyncio.wait(self._tasks)
         self.catch_up()
 
     def abandon(self) -> None:
         """Fence the log and cancel all its tasks."""
         self.fail(Fenced(self._row.volume))
-        self._told.clear()
-        if self._moment is not None:
-            self._moment.cancel()
+        self._unreported.clear()
+        if self._catch_up_timer is not None:
+            self._catch_up_timer.cancel()
         for task in self._tasks:
             task.cancel()

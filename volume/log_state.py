@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from volume.block_address import HOLE, Places, address_of, runs_of
+from volume.block_address import HOLE, Addresses, address_of, runs_of
 from volume.entry import END, MOVE, Entry, Written
 from volume.extent_map import ExtentMap
 from volume.space_accounting import Ledger
@@ -33,7 +33,7 @@ class Progress:
         if is_own_entry and entry.kind != END:
             # An END is never collected. If its name became free, the fenced attachment could write
             # again.
-            self.ledger.born(number, entry.blocks, moved=entry.kind == MOVE)
+            self.ledger.add_entry(number, entry.blocks, moved=entry.kind == MOVE)
         if entry.kind == MOVE:
             self._move(entry)
         elif entry.kind != END:
@@ -55,10 +55,10 @@ class Progress:
         for run in entry.runs:
             # Fast path for blocks that were written and synced one at a time.
             if run.length == 1:
-                if self.map.place(run.block) == run.source:
+                if self.map.address(run.block) == run.source:
                     self._write(run, entry.sequence)
                 continue
-            now = self.map.places(run.block, run.length)
+            now = self.map.addresses(run.block, run.length)
             same = now == np.arange(run.source, run.source + run.length, dtype=np.uint64)
             if same.all():
                 self._write(run, entry.sequence)
@@ -75,23 +75,23 @@ def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, i
     return [(low, high) for low, high in pairs]
 
 
-def still_there(
+def still_mapped(
     extents: ExtentMap, number: int, runs: Sequence[Written]
-) -> list[tuple[int, Places]]:
+) -> list[tuple[int, Addresses]]:
     """Return (block, addresses) for the parts of an entry that are still mapped."""
-    live: list[tuple[int, Places]] = []
+    live: list[tuple[int, Addresses]] = []
     for run in runs:
         if run.offset == HOLE:
             continue
         first = address_of(number, run.offset)
         if run.length == 1:
-            if extents.place(run.block) == first:
+            if extents.address(run.block) == first:
                 live.append((run.block, np.array([first], np.uint64)))
             continue
-        now = extents.places(run.block, run.length)
+        now = extents.addresses(run.block, run.length)
         same = now == np.arange(first, first + run.length, dtype=np.uint64)
         live += [(run.block + low, now[low:high]) for low, high in spans(same)]
     return live
 
 
-__all__ = ["Progress", "runs_of", "spans", "still_there"]
+__all__ = ["Progress", "runs_of", "spans", "still_mapped"]

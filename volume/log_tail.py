@@ -25,7 +25,7 @@ class LogEnd(NamedTuple):
     table: BranchTable
 
 
-async def find_end(site: VolumeContext, state: State) -> LogEnd:
+async def find_end(context: VolumeContext, state: State) -> LogEnd:
     """Find the end of a volume's log.
 
     The result is valid if the state has not changed meanwhile.
@@ -35,12 +35,15 @@ async def find_end(site: VolumeContext, state: State) -> LogEnd:
     """
     table = BranchTable(state.rows)
     low = max(state.newest.position, state.position, table.last.first - 1)
-    window = site.tuning.window
+    window = context.tuning.window
     while True:
         row = table.last
-        low = await _near_end(site, row, low)
+        low = await _near_end(context, row, low)
         entries = await asyncio.gather(
-            *(site.recovery.entry(row, number) for number in range(low + 1, low + 1 + 3 * window))
+            *(
+                context.recovery.entry(row, number)
+                for number in range(low + 1, low + 1 + 3 * window)
+            )
         )
         for entry in entries:
             if entry is None:
@@ -51,16 +54,16 @@ async def find_end(site: VolumeContext, state: State) -> LogEnd:
                 break
 
 
-async def _near_end(site: VolumeContext, row: Row, low: int) -> int:
+async def _near_end(context: VolumeContext, row: Row, low: int) -> int:
     """Return a committed entry's number within a few windows of the log's end."""
-    window = site.tuning.window
+    window = context.tuning.window
     step = 2 * window
-    while await _there(site, row, low + step):
+    while await _exists(context, row, low + step):
         low += step - window
         step *= 2
     while step > 4 * window:
         half = step // 2
-        if await _there(site, row, low + half):
+        if await _exists(context, row, low + half):
             low += half - window
             step -= half - window
         else:
@@ -68,9 +71,9 @@ async def _near_end(site: VolumeContext, row: Row, low: int) -> int:
     return low
 
 
-async def _there(site: VolumeContext, row: Row, sequence: int) -> bool:
+async def _exists(context: VolumeContext, row: Row, sequence: int) -> bool:
     try:
-        await site.objects.find(row.volume, entry_name(row, sequence))
+        await context.objects.find(row.volume, entry_name(row, sequence))
     except NotFound as error:
         if error.code == NO_CONTAINER:
             raise

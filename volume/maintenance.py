@@ -41,11 +41,11 @@ from volume.state import (
 )
 
 log = logging.getLogger("ringstack.volume")
-NAMES_AT_ONCE = 1000
+NAMES_PER_BATCH = 1000
 # Pause between deletions of small entries, because a client may be waiting.
-TIDY_PAUSE_S = 0.02
-RESTS = 3  # Pause after a collection, as a multiple of its duration, while clients write.
-REST_S_MAX = 0.5
+CLEANUP_PAUSE_S = 0.02
+PAUSE_FACTOR = 3  # Pause after a collection, as a multiple of its duration, while clients write.
+PAUSE_S_MAX = 0.5
 OVERDUE = 2  # At this multiple of the garbage threshold, the collector does not pause.
 
 
@@ -59,28 +59,28 @@ class Maintenance:
 
     def __init__(
         self,
-        site: VolumeContext,
+        context: VolumeContext,
         row: Row,
         recovered: Recovered,
         state: State,
         queue: Log,
         reader: Reader,
     ) -> None:
-        self._site = site
+        self._context = context
         self._row = row
         self._progress = recovered.progress
         self._table = recovered.table
         self._queue = queue
         self._reader = reader
-        self._mover = Mover(site, recovered.table, recovered.progress, reader)
-        self._checkpointer = Checkpointer(site, row.volume, recovered, state.newest)
+        self._mover = Mover(context, recovered.table, recovered.progress, reader)
+        self._checkpointer = Checkpointer(context, row.volume, recovered, state.newest)
         self._fresh = list(recovered.fresh)
         self._fresh_blocks = sum(map(_changed_blocks, recovered.fresh))
         self._highest_pin = max((pin.position for pin in state.pins), default=0)
         self._clock = JumpSafeClock(state.newest.time_us, asyncio.get_running_loop().time())
         self._task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
-        self._seen = 0
+        self._work_since_check = 0
         self._stuck_at = 0  # Garbage that could not be collected, in blocks.
         self._written_s = 0.0  # When the last client write was committed.
         self._quiet: asyncio.TimerHandle | None = None
@@ -89,7 +89,7 @@ class Maintenance:
 
     # -- Scheduling -------------------------------------------------------------------------------
 
-    def noted(self, entry: Entry) -> None:
+    def on_committed(self, entry: Entry) -> None:
         """Record a committed entry, and start maintenance if it is due."""
         if entry.kind != MOVE:
             self._written_s = asyncio.get_running_loop().time()
@@ -101,15 +101,15 @@ class Maintenance:
             self._task = asyncio.get_running_loop().create_task(self._work())
 
     def _is_check_due(self, entry: Entry) -> bool:
-        """Return True every `look_every` entries.
+        """Return True every `check_every` entries.
 
         A full entry counts for a quarter of that interval.
         """
-        tuning = self._site.tuning
-        self._seen += 1 + entry.blocks * tuning.look_every // (4 * tuning.batch_blocks)
-        if self._seen < tuning.look_every:
+        tuning = self._context.tuning
+        self._work_since_check += 1 + entry.blocks * tuning.check_every // (4 * tuning.batch_blocks)
+        if self._work_since_check < tuning.check_every:
             return False
-        self._seen = 0
+        self._work_since_check = 0
         return True
 
     def start(self) -> None:
@@ -117,7 +117,7 @@ class Maintenance:
         self._task = asyncio.get_running_loop().create_task(self._work(sweep=True))
 
     def _checkpoint_due(self) -> bool:
-        tuning = self._site.tuning
+        tuning = self._context.tuning
         return (
             len(self._fresh) >= tuning.checkpoint_entries
             or self._fresh_blocks >= tuning.checkpoint_blocks
@@ -128,8 +128,8 @@ class Maintenance:
         if not self._fresh:
             return False
         ledger, first_position = self._progress.ledger, self._fresh[0].sequence
-        dead = [number for number, death in ledger.deaths.items() if death >= first_position]
-        return int(ledger.sizes_of(dead).sum()) >= self._site.tuning.batch_blocks
+        dead = [number for number, death in ledger.dead_since.items() if death >= first_position]
+        return int(ledger.sizes_of(dead).sum()) >= self._context.tuning.batch_blocks
 
     async def release_dead_data(self) -> None:
         """Write a checkpoint before a detach, if that frees space.
@@ -145,7 +145,7 @@ class Maintenance:
 
     def _small(self, least: int) -> list[int]:
         """Return the oldest small objects to merge, if there are at least `least`."""
-        tuning, ledger = self._site.tuning, self._progress.ledger
+        tuning, ledger = self._context.tuning, self._progress.ledger
         below = self._progress.position - tuning.window
         candidates = ledger.small(tuning.small_blocks, above=self._highest_pin, below=below)
         if len(candidates) < least:
@@ -159,11 +159,11 @@ class Maintenance:
         return numbers
 
     def _collection_due(self) -> bool:
-        return self._garbage_due() or bool(self._small(self._site.tuning.small_count))
+        return self._garbage_due() or bool(self._small(self._context.tuning.small_count))
 
     def _garbage_due(self, times: int = 1) -> bool:
         """Return True if garbage has reached `times` times the collection threshold."""
-        tuning = self._site.tuning
+        tuning = self._context.tuning
         garbage = self._progress.ledger.garbage(self._highest_pin)
         used = self._progress.ledger.live_blocks
         threshold = max(tuning.collect_min_blocks, int(used * (1 / tuning.full_ratio - 1)))
@@ -178,8 +178,8 @@ class Maintenance:
                 if self._checkpoint_due():
                     await self.checkpoint()
                 elif self._collection_due():
-                    await self._collect_and_rest()
-                elif len(self._small_dead) >= self._site.tuning.small_dead:
+                    await self._collect_and_pause()
+                elif len(self._small_dead) >= self._context.tuning.small_dead:
                     await self._delete_small_batch()
                 else:
                     return
@@ -230,14 +230,14 @@ class Maintenance:
             await self._delete_dead(free)
             for part in parts:
                 if part.volume == self._row.volume:
-                    await self._site.objects.remove(part.volume, part.name)
+                    await self._context.objects.remove(part.volume, part.name)
             return state
 
     # -- Publishing a checkpoint and deleting dead objects ----------------------------------------
 
     async def _name(self, new: Checkpoint) -> tuple[State, list[int], set[Part]]:
         """Publish a checkpoint; return the state and the now unused entries and parts."""
-        now_us = self._site.env.wall_us()
+        now_us = self._context.env.wall_us()
         sure_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
         ledger, size = self._progress.ledger, self._progress.size
         free: list[int] = []
@@ -246,11 +246,11 @@ class Maintenance:
         def change(state: State) -> State:
             self._check(state)
             state = without_expired(state, sure_us)
-            checkpoints = self._kept(state, new, now_us, sure_us)
+            checkpoints = self._retained_checkpoints(state, new, now_us, sure_us)
             limit = checkpoints[0].position
-            pins = [] if "no-pins" in self._site.tuning.broken else retained_positions(state)
+            pins = [] if "no-pins" in self._context.tuning.broken else retained_positions(state)
             free[:] = ledger.removable(pins, limit)
-            deaths = [ledger.deaths[number] for number in free]
+            deaths = [ledger.dead_since[number] for number in free]
             new_state = changed(
                 state,
                 rows=self._rows(state, limit),
@@ -264,10 +264,10 @@ class Maintenance:
             parts.update(parts_of([state]) - parts_of([new_state]))
             return new_state
 
-        if "early-removal" in self._site.tuning.broken:
-            change((await self._site.states.load(self._row.volume)).state)
+        if "early-removal" in self._context.tuning.broken:
+            change((await self._context.states.load(self._row.volume)).state)
             await self._remove(list(free))
-        state = await self._site.states.change(self._row.volume, change)
+        state = await self._context.states.change(self._row.volume, change)
         return state, free, parts
 
     def _check(self, state: State) -> None:
@@ -278,7 +278,7 @@ class Maintenance:
     def _rows(self, state: State, limit: int) -> tuple[Row, ...]:
         """Return the branch rows, dropping those with no entries to keep or replay."""
         rows = state.rows
-        if len(rows) <= self._site.tuning.rows_kept:
+        if len(rows) <= self._context.tuning.rows_kept:
             return rows
         begin = min([limit, *(pin.checkpoint.position for pin in state.pins)])
         remaining = []
@@ -289,7 +289,7 @@ class Maintenance:
                 remaining.append(row)
         return (*remaining, rows[-1])
 
-    def _kept(
+    def _retained_checkpoints(
         self, state: State, new: Checkpoint, now_us: int, sure_us: int
     ) -> tuple[Checkpoint, ...]:
         """Return `new` preceded by a thinned list of checkpoints for the retention window.
@@ -315,7 +315,7 @@ class Maintenance:
             (i for i, checkpoint in enumerate(older) if checkpoint.time_us > begin), len(older)
         )
         retained = older[max(0, inside - 1) :]
-        if len(retained) > self._site.tuning.kept_checkpoints:
+        if len(retained) > self._context.tuning.kept_checkpoints:
             ends = {0, len(retained) - 1}
             retained = [
                 checkpoint
@@ -340,7 +340,7 @@ class Maintenance:
     def _wait_for_quiet(self) -> None:
         if self._quiet is None:
             loop = asyncio.get_running_loop()
-            self._quiet = loop.call_later(self._site.tuning.idle_s, self._check_idle)
+            self._quiet = loop.call_later(self._context.tuning.idle_s, self._check_idle)
 
     def _stop_waiting(self) -> None:
         if self._quiet is not None:
@@ -351,20 +351,20 @@ class Maintenance:
         loop = asyncio.get_running_loop()
         self._quiet = None
         if self._task is None and self._is_quiet():
-            self._task = loop.create_task(self._tidy())
+            self._task = loop.create_task(self._clean_up())
         else:
             self._wait_for_quiet()
 
     def _is_quiet(self) -> bool:
         idle_s = asyncio.get_running_loop().time() - self._written_s
-        return idle_s >= self._site.tuning.idle_s
+        return idle_s >= self._context.tuning.idle_s
 
-    async def _tidy(self) -> None:
+    async def _clean_up(self) -> None:
         """Compact the log, checkpoint and delete dead entries while the volume is idle.
 
         After an error, the next idle period repeats the work.
         """
-        least = self._site.tuning.small_quiet
+        least = self._context.tuning.small_quiet
         try:
             # Fully dead objects go first: on full disks, compaction needs the space that they free.
             if self._checkpoint_frees_space():
@@ -387,12 +387,12 @@ class Maintenance:
 
     async def _delete_small_batch(self) -> None:
         async with self._lock:
-            await self._discard_some()
-        await asyncio.sleep(TIDY_PAUSE_S)
+            await self._discard_batch()
+        await asyncio.sleep(CLEANUP_PAUSE_S)
 
     async def _remove(self, numbers: list[int]) -> None:
-        objects = self._site.objects
-        limit = asyncio.Semaphore(self._site.tuning.remove_at_once)
+        objects = self._context.objects
+        limit = asyncio.Semaphore(self._context.tuning.remove_concurrency)
 
         async def remove_entry(number: int) -> None:
             async with limit:
@@ -405,9 +405,9 @@ class Maintenance:
     async def _discard(self) -> None:
         """Delete all small dead entries."""
         while self._small_dead:
-            await self._discard_some()
+            await self._discard_batch()
 
-    async def _discard_some(self) -> None:
+    async def _discard_batch(self) -> None:
         """Delete the next batch of small dead entries, which are inline, in one round."""
         numbers = self._small_dead[:DISCARDED_MAX]
         names: dict[str, list[str]] = {}
@@ -415,31 +415,31 @@ class Maintenance:
             row = self._table.row(number)
             names.setdefault(row.volume, []).append(entry_name(row, number))
         for volume, entry_names in names.items():
-            await self._site.objects.discard(volume, entry_names)
+            await self._context.objects.discard(volume, entry_names)
         del self._small_dead[: len(numbers)]
         for number in numbers:
             self._removed(number)
 
     def _removed(self, number: int) -> None:
         self._progress.ledger.removed(number)
-        self._reader.forget(number)
+        self._reader.evict(number)
 
     # -- Garbage collection -----------------------------------------------------------------------
 
-    async def _collect_and_rest(self) -> None:
+    async def _collect_and_pause(self) -> None:
         """Collect once, then pause for writers unless garbage is overdue."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        await self._collect(self._site.tuning.small_count)
+        await self._collect(self._context.tuning.small_count)
         if not self._is_quiet() and not self._garbage_due(OVERDUE):
-            await asyncio.sleep(min(REST_S_MAX, RESTS * (loop.time() - began_s)))
+            await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s)))
 
     async def _collect(self, least: int) -> bool:
         """Copy live blocks out of the emptiest objects, or out of `least` small ones.
 
         Return False if nothing was copied. The source objects are dead once the copy is committed.
         """
-        ledger, tuning = self._progress.ledger, self._site.tuning
+        ledger, tuning = self._progress.ledger, self._context.tuning
         before = ledger.garbage(self._highest_pin)
         numbers = self._small(least)
         if self._garbage_due():
@@ -464,13 +464,13 @@ class Maintenance:
         await self._queue.wait(self._queue.send(cargo), tuning.flush_timeout_s)
         # Evict them, so that they do not displace the next objects to be collected.
         for number in numbers:
-            self._reader.forget(number)
+            self._reader.evict(number)
         return True
 
     async def collect_all(self) -> None:
         """Collect until the log reaches its target utilisation and has no dead entries."""
         while self._collection_due() and self._queue.failure is None:
-            await self._collect(self._site.tuning.small_count)
+            await self._collect(self._context.tuning.small_count)
         await self.checkpoint()
         async with self._lock:
             await self._discard()
@@ -482,7 +482,7 @@ class Maintenance:
         parent's checkpoint.
         """
         extents, first = self._progress.map, self._progress.ledger.first
-        step = self._site.tuning.batch_blocks
+        step = self._context.tuning.batch_blocks
         for number in sorted(extents.leaves):
             start = number * extents.leaf_blocks
             for low in range(start, start + extents.leaf_blocks, step):
@@ -494,9 +494,9 @@ class Maintenance:
                 ]
                 if runs:
                     cargo = await self._mover.foreign(runs)
-                    await self._queue.wait_for_capacity(self._site.tuning.flush_timeout_s)
+                    await self._queue.wait_for_capacity(self._context.tuning.flush_timeout_s)
                     ticket = self._queue.send(cargo)
-                    await self._queue.wait(ticket, self._site.tuning.flush_timeout_s)
+                    await self._queue.wait(ticket, self._context.tuning.flush_timeout_s)
         extents.dirty = set(extents.leaves)
         return self._progress.position
 
@@ -504,19 +504,19 @@ class Maintenance:
 
     async def sweep(self) -> int:
         """Delete unreferenced objects: old checkpoint parts and entries after an END."""
-        objects, volume = self._site.objects, self._row.volume
-        state = (await self._site.states.load(volume)).state
+        objects, volume = self._context.objects, self._row.volume
+        state = (await self._context.states.load(volume)).state
         self._check(state)
         # This also removes pins for clones that were never completed.
-        await clones_of(self._site, state)
+        await clones_of(self._context, state)
         needed = {part.name for part in parts_of([state]) if part.volume == volume}
         newest = f"{MAP_PREFIX}{state.newest.position:012x}"
-        names = await objects.names(volume, MAP_PREFIX, "", NAMES_AT_ONCE)
+        names = await objects.names(volume, MAP_PREFIX, "", NAMES_PER_BATCH)
         gone = [name for name in names if name < newest and name not in needed]
         local_rows = [row for row in state.rows if row.volume == volume]
         for row, following in pairwise(local_rows):
             last = entry_name(row, following.first - 1)
-            gone += await objects.names(volume, branch_prefix(row.branch), last, NAMES_AT_ONCE)
+            gone += await objects.names(volume, branch_prefix(row.branch), last, NAMES_PER_BATCH)
         for name in gone:
             await objects.remove(volume, name)
         return len(gone)

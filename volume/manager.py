@@ -18,7 +18,7 @@ from store.contract import Store
 from volume import removal
 from volume.branch import BranchTable, Row
 from volume.cipher import BlockCipher
-from volume.context import VolumeContext, site_of
+from volume.context import VolumeContext, create_context
 from volume.contract import Extent, Overtaken, SnapshotInfo, VolumeInfo
 from volume.diff import differences
 from volume.disk import UNNOTICED_S, LogDisk, ViewDisk, window_of
@@ -50,7 +50,7 @@ from volume.unpin import unpin
 
 TRIES = 40
 KEY_ID_BYTES = 16
-READ_AT_ONCE = 32  # Volume states read concurrently.
+READ_CONCURRENCY = 32  # Volume states read concurrently.
 
 
 def volumes_on(
@@ -62,20 +62,20 @@ def volumes_on(
     """
     objects = StoreObjects(store)
     key_store = StoreKeys(env, objects, keys) if isinstance(keys, Path) else keys
-    return StoreVolumes(site_of(env, objects, key_store, tuning))
+    return StoreVolumes(create_context(env, objects, key_store, tuning))
 
 
 class StoreVolumes:
     """The volumes on the object store that are visible to one service."""
 
-    def __init__(self, site: VolumeContext, service: str = "") -> None:
-        self._site = site
-        self._env = site.env
+    def __init__(self, context: VolumeContext, service: str = "") -> None:
+        self._context = context
+        self._env = context.env
         self._service = service
 
     def for_service(self, service: str) -> StoreVolumes:
         """Return a view that owns the volumes it creates and hides those of others."""
-        return StoreVolumes(self._site, service)
+        return StoreVolumes(self._context, service)
 
     async def _load(self, volume_id: str, of: str = "") -> VersionedState:
         """Load a volume's state, or raise NotFound("NoSuchVolume").
@@ -83,7 +83,7 @@ class StoreVolumes:
         A volume that is being deleted or belongs to another service is not found.
         """
         check_id(volume_id)
-        loaded = await self._site.states.load(volume_id)
+        loaded = await self._context.states.load(volume_id)
         if loaded.state.deleted:
             raise NotFound("NoSuchVolume", f"volume {volume_id} has been deleted")
         if not loaded.state.is_of(of or self._service):
@@ -98,16 +98,16 @@ class StoreVolumes:
                 (VolumeExists).
         """
         try:
-            state = (await self._site.states.load(volume_id)).state
+            state = (await self._context.states.load(volume_id)).state
         except NotFound:
             return None
         if not state.is_of(self._service):
             raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         if not state.deleted:
             return state
-        await removal.purge(self._site, volume_id)
+        await removal.purge(self._context, volume_id)
         try:
-            await self._site.states.load(volume_id)
+            await self._context.states.load(volume_id)
         except NotFound:
             return None
         raise Conflict("VolumeExists", f"clones still need the deleted volume {volume_id}")
@@ -116,7 +116,7 @@ class StoreVolumes:
         """Store the initial state, or return the one that a concurrent call stored."""
         for _ in range(TRIES):
             try:
-                await self._site.states.add(state)
+                await self._context.states.add(state)
                 return state
             except PreconditionFailed:
                 return (await self._load(state.id)).state
@@ -139,13 +139,13 @@ class StoreVolumes:
         check_size(size)
         state = await self._same(volume_id)
         if state is None:
-            name = await self._site.objects.make(volume_id, policy)
+            name = await self._context.objects.create_container(volume_id, policy)
             key_id = ""
             if encrypted:
                 key_id = self._env.random_bytes(KEY_ID_BYTES).hex()
-                await self._site.keys.make(key_id, volume_id)
+                await self._context.keys.create(key_id, volume_id)
             now_us = self._env.wall_us()
-            first = Row(1, volume_id, new_branch(self._site))
+            first = Row(1, volume_id, new_branch(self._context))
             initial = State(
                 volume_id,
                 size,
@@ -212,11 +212,13 @@ class StoreVolumes:
             clone_pin = Pin(CLONE, volume_id, pin.position, pin.size, now_us, pin.checkpoint)
             return with_pin(state, clone_pin)
 
-        source = await self._site.states.change(source_id, change)
-        name = await self._site.objects.make(volume_id, policy or source.policy or None)
+        source = await self._context.states.change(source_id, change)
+        name = await self._context.objects.create_container(
+            volume_id, policy or source.policy or None
+        )
         if source.key_id:
-            await self._site.keys.share(source.key_id, volume_id)
-        first_row = Row(pin.position + 1, volume_id, new_branch(self._site))
+            await self._context.keys.share(source.key_id, volume_id)
+        first_row = Row(pin.position + 1, volume_id, new_branch(self._context))
         initial = State(
             volume_id,
             size or pin.size,
@@ -233,22 +235,24 @@ class StoreVolumes:
             service=self._service,
         )
         state = await self._add(initial)
-        await removal.confirm_clone(self._site, volume_id, source_id)
+        await removal.confirm_clone(self._context, volume_id, source_id)
         return state
 
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
         return (await self._load(volume_id, of)).state.info()
 
-    async def everything(self) -> list[VolumeInfo]:
+    async def list_all(self) -> list[VolumeInfo]:
         infos: list[VolumeInfo] = []
         after = ""
-        while names := await self._site.objects.volumes(after, READ_AT_ONCE):
-            read = await asyncio.gather(*(self._found(name) for name in names if ID.match(name)))
+        while names := await self._context.objects.volumes(after, READ_CONCURRENCY):
+            read = await asyncio.gather(
+                *(self._describe_if_exists(name) for name in names if ID.match(name))
+            )
             infos += [info for info in read if info is not None]
             after = names[-1]
         return infos
 
-    async def _found(self, volume_id: str) -> VolumeInfo | None:
+    async def _describe_if_exists(self, volume_id: str) -> VolumeInfo | None:
         # This includes a volume that has a container but no state yet.
         with suppress(NotFound):
             return await self.describe(volume_id)
@@ -256,14 +260,14 @@ class StoreVolumes:
 
     async def delete(self, volume_id: str, after: str = "") -> None:
         check_id(volume_id)
-        if not (await self._site.states.load(volume_id)).state.is_of(self._service):
+        if not (await self._context.states.load(volume_id)).state.is_of(self._service):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
-        await removal.delete(self._site, volume_id, after)
+        await removal.delete(self._context, volume_id, after)
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
         check_size(size)
         await self._load(volume_id)
-        state = await self._site.states.change(volume_id, lambda state: grown(state, size))
+        state = await self._context.states.change(volume_id, lambda state: grown(state, size))
         return state.info()
 
     # -- Snapshots --------------------------------------------------------------------------------
@@ -287,12 +291,12 @@ class StoreVolumes:
             existing = state.pin(kind, pin_id)
             if existing is not None:
                 return existing
-            end = await find_end(self._site, state)
+            end = await find_end(self._context, state)
             now_us = self._env.wall_us()
             pin = Pin(kind, pin_id, end.position, state.size, now_us, state.newest, expires_us)
             new_state = changed(with_pin(state, pin), rows=end.table.rows)
             try:
-                await self._site.states.swap(loaded, new_state)
+                await self._context.states.swap(loaded, new_state)
                 return pin
             except (PreconditionFailed, UnknownOutcome):
                 continue
@@ -315,17 +319,17 @@ class StoreVolumes:
         async def load(volume_id: str) -> State:
             return (await self._load(volume_id)).state
 
-        pins = await cut(self._site, [Member(*member) for member in members], load)
+        pins = await cut(self._context, [Member(*member) for member in members], load)
         return [snapshot_info(pin) for pin in pins]
 
     async def drop_snapshot(self, volume_id: str, snapshot_id: str) -> None:
         check_id(snapshot_id)
         await self._load(volume_id)
-        await unpin(self._site, volume_id, SNAPSHOT, snapshot_id)
-        await removal.release_parent(self._site, volume_id)
+        await unpin(self._context, volume_id, SNAPSHOT, snapshot_id)
+        await removal.release_parent(self._context, volume_id)
 
     async def _unpin(self, volume_id: str, kind: str, pin_id: str) -> None:
-        await self._site.states.change(volume_id, lambda state: without_pin(state, kind, pin_id))
+        await self._context.states.change(volume_id, lambda state: without_pin(state, kind, pin_id))
 
     async def revert(
         self, volume_id: str, snapshot_id: str, after: str = "", owner: str = ""
@@ -337,7 +341,7 @@ class StoreVolumes:
             loaded.state.snapshot(snapshot_id)
             try:
                 only = loaded if after else None
-                await revert(self._site, loaded, snapshot_id, owner, only=only)
+                await revert(self._context, loaded, snapshot_id, owner, only=only)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
             if loaded.state.owner:
@@ -354,10 +358,10 @@ class StoreVolumes:
         if not (await self._load(volume_id)).state.flattened:
             disk = await self.attach(volume_id, "flatten")
             try:
-                await flatten(self._site, volume_id, disk)
+                await flatten(self._context, volume_id, disk)
             finally:
                 disk.abandon()
-        await removal.release_parent(self._site, volume_id)
+        await removal.release_parent(self._context, volume_id)
 
     async def collect(self, volume_id: str) -> None:
         """Reclaim the space of a detached volume. Any other attachment is fenced."""
@@ -390,7 +394,7 @@ class StoreVolumes:
                 await asyncio.sleep(UNNOTICED_S)
             recovered = recovered._replace(table=closed.end.table)
             row = closed.end.table.last
-            disk = LogDisk(self._site, row, state, recovered, await self._cipher(state))
+            disk = LogDisk(self._context, row, state, recovered, await self._cipher(state))
             if len(state.rows) > 1:
                 disk.upkeep.start()
             return disk
@@ -403,7 +407,7 @@ class StoreVolumes:
         """Recover the log to its end, or return None if the state changed meanwhile."""
         state = loaded.state
         try:
-            return await self._site.recovery.at(state, state.newest, None)
+            return await self._context.recovery.at(state, state.newest, None)
         except (NotFound, Corrupt):
             if (await self._load(state.id)).tag == loaded.tag:
                 raise
@@ -416,7 +420,7 @@ class StoreVolumes:
         progress = recovered.progress
         progress.size = max(progress.size, size)
         log_end = LogEnd(progress.position, recovered.table)
-        end = await close_branch(self._site, log_end, progress.size, only=only)
+        end = await close_branch(self._context, log_end, progress.size, only=only)
         for entry in end.entries:
             progress.apply(entry)
             recovered.fresh.append(entry)
@@ -433,7 +437,7 @@ class StoreVolumes:
                 service=loaded.state.service or self._service,
             )
             try:
-                return (await self._site.states.swap(loaded, new_state)).state
+                return (await self._context.states.swap(loaded, new_state)).state
             except (PreconditionFailed, UnknownOutcome):
                 now = await self._load(loaded.state.id)
             # A concurrent reader of the log may have recorded these rows.
@@ -451,7 +455,7 @@ class StoreVolumes:
     async def _cipher(self, state: State) -> BlockCipher | None:
         if not state.key_id:
             return None
-        return BlockCipher(await self._site.keys.get(state.key_id))
+        return BlockCipher(await self._context.keys.get(state.key_id))
 
     async def view(
         self,
@@ -466,7 +470,7 @@ class StoreVolumes:
             check_id(snapshot_id)
             return await self._view(state, state.snapshot(snapshot_id), None)
         pin_id = self._env.random_bytes(8).hex()
-        lease_us = self._env.wall_us() + self._site.tuning.view_lease_s * 1_000_000
+        lease_us = self._env.wall_us() + self._context.tuning.view_lease_s * 1_000_000
         if time_us is None:
             pin = await self._pin_end(volume_id, VIEW, pin_id, expires_us=lease_us)
         else:
@@ -498,22 +502,22 @@ class StoreVolumes:
             ),
             None,
         )
-        recovered = await self._site.recovery.at(state, earlier[-1], until, time_us=time_us)
+        recovered = await self._context.recovery.at(state, earlier[-1], until, time_us=time_us)
         progress = recovered.progress
         size = progress.size or state.size
         pin = Pin(kind, pin_id, progress.position, size, time_us, earlier[-1], expires_us)
-        await self._site.states.change(volume_id, lambda state: with_pin(state, pin))
+        await self._context.states.change(volume_id, lambda state: with_pin(state, pin))
         return pin
 
     async def _view(self, state: State, pin: Pin, lease: str | None) -> ViewDisk:
-        recovered = await self._site.recovery.at(state, pin.checkpoint, pin.position)
-        window = window_of(self._site, recovered, await self._cipher(state))
+        recovered = await self._context.recovery.at(state, pin.checkpoint, pin.position)
+        window = window_of(self._context, recovered, await self._cipher(state))
 
         async def release() -> None:
             if lease is not None:
                 await self._unpin(state.id, VIEW, lease)
 
-        return ViewDisk(self._site, window, state, pin.size, release)
+        return ViewDisk(self._context, window, state, pin.size, release)
 
     async def changes(
         self, volume_id: str, from_snapshot: str | None, to_snapshot: str
@@ -522,7 +526,9 @@ class StoreVolumes:
         pins = [state.snapshot(to_snapshot)]
         if from_snapshot is not None:
             pins.append(state.snapshot(from_snapshot))
-        logs = [await self._site.recovery.at(state, pin.checkpoint, pin.position) for pin in pins]
+        logs = [
+            await self._context.recovery.at(state, pin.checkpoint, pin.position) for pin in pins
+        ]
         older = logs[1] if len(logs) > 1 else None
-        async for extent in differences(self._site, older, logs[0], pins[0].size):
+        async for extent in differences(self._context, older, logs[0], pins[0].size):
             yield extent

@@ -18,9 +18,9 @@ from volume.contract import (
     Journal,
     Overtaken,
     SnapshotInfo,
-    Taken,
-    Told,
     VolumeInfo,
+    WriteAcceptance,
+    WriteCallback,
 )
 from volume.naming import check_id, check_range, check_size
 
@@ -177,22 +177,24 @@ class MemoryDisk:
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
         del durable
-        self._take(offset, data)
+        self._apply_write(offset, data)
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         del on_done
-        self._take(offset, data)
-        return Taken.YES
+        self._apply_write(offset, data)
+        return WriteAcceptance.YES
 
-    def _take(self, offset: int, data: bytes | memoryview) -> None:
+    def _apply_write(self, offset: int, data: bytes | memoryview) -> None:
         self._writable()
         check_range(self.size, offset, len(data))
         if data:
             self._volume.advance(self._clock())
             self._put(offset, bytes(data))
-            self._note(offset, len(data), data)
+            self._journal_change(offset, len(data), data)
 
-    def _note(self, offset: int, length: int, data: bytes | memoryview | None) -> None:
+    def _journal_change(self, offset: int, length: int, data: bytes | memoryview | None) -> None:
         if self._journal is not None:
             self._journal.change(offset, length, data)
 
@@ -215,7 +217,7 @@ class MemoryDisk:
         if not length:
             return
         self._volume.advance(self._clock())
-        self._note(offset, length, None)
+        self._journal_change(offset, length, None)
         image, end = self._image, offset + length
         first = -(-offset // BLOCK_BYTES)
         last = -(-end // BLOCK_BYTES) if end == self.size else end // BLOCK_BYTES
@@ -392,7 +394,7 @@ class MemoryVolumes:
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
         return self._volume(volume_id, of).info()
 
-    async def everything(self) -> list[VolumeInfo]:
+    async def list_all(self) -> list[VolumeInfo]:
         return [volume.info() for _, volume in sorted(self._volumes.items()) if self._finds(volume)]
 
     async def delete(self, volume_id: str, after: str = "") -> None:

@@ -15,16 +15,16 @@ from volume.branch import BranchTable
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
 from volume.entry import MOVE, Entry, Written, encode_footer
-from volume.log_state import Progress, still_there
+from volume.log_state import Progress, still_mapped
 from volume.reader import Reader
 from volume.recovery import LocatedEntry
 
-AT_ONCE = 16
-NEAR_AT_ONCE = 4  # Cached entries processed before yielding to the event loop.
+CONCURRENCY = 16
+CACHED_PER_YIELD = 4  # Cached entries processed before yielding to the event loop.
 WHOLE_RUNS = 16  # An object with more runs than this is read in one call.
 
 
-class MoveCargo:
+class MovePayload:
     """The payload of a MOVE entry: blocks being copied to a new object."""
 
     def __init__(self, env: Env, size: int) -> None:
@@ -34,9 +34,9 @@ class MoveCargo:
         self._data: list[bytes | memoryview] = []
         self.blocks = 0
 
-    def take(self, run: Run, origin: int, data: bytes | memoryview) -> None:
+    def add(self, run: Run, origin: int, data: bytes | memoryview) -> None:
         """Add one run and its data."""
-        self.runs.append(Written(run.block, run.length, self.blocks, run.place, origin))
+        self.runs.append(Written(run.block, run.length, self.blocks, run.address, origin))
         self._data.append(data)
         self.blocks += run.length
 
@@ -47,7 +47,7 @@ class MoveCargo:
         return entry, b"".join((*self._data, encode_footer(entry)))
 
 
-class Taken(NamedTuple):
+class LoadedRun(NamedTuple):
     """A run with its data and the entry in which a client wrote it."""
 
     run: Run
@@ -59,75 +59,75 @@ class Mover:
     """Builder of MOVE payloads."""
 
     def __init__(
-        self, site: VolumeContext, table: BranchTable, progress: Progress, reader: Reader
+        self, context: VolumeContext, table: BranchTable, progress: Progress, reader: Reader
     ) -> None:
         self._reader = reader
-        self._objects = site.objects
-        self._recovery = site.recovery
+        self._objects = context.objects
+        self._recovery = context.recovery
         self._table = table
         self._progress = progress
-        self._env = site.env
+        self._env = context.env
 
-    async def live(self, numbers: Sequence[int]) -> MoveCargo:
+    async def live(self, numbers: Sequence[int]) -> MovePayload:
         """Build a payload of the blocks that the map still takes from these entries."""
-        limit = asyncio.Semaphore(AT_ONCE)
+        limit = asyncio.Semaphore(CONCURRENCY)
 
-        async def read(number: int) -> list[Taken]:
+        async def read(number: int) -> list[LoadedRun]:
             async with limit:
-                return await self._living(number)
+                return await self._load_live(number)
 
         near = [number for number in numbers if self._reader.holds(number)]
         far = set(numbers).difference(near)
         by_entry = await asyncio.gather(*(read(number) for number in sorted(far)))
         for number in near:
-            by_entry.append(await self._living(number))
-            if len(by_entry) % NEAR_AT_ONCE == 0:
+            by_entry.append(await self._load_live(number))
+            if len(by_entry) % CACHED_PER_YIELD == 0:
                 await asyncio.sleep(0)
         return self._loaded(by_entry)
 
-    async def _living(self, number: int) -> list[Taken]:
+    async def _load_live(self, number: int) -> list[LoadedRun]:
         located = await self._find(number)
         if located is None:
             return []
-        live_runs = still_there(self._progress.map, number, located.entry.runs)
+        live_runs = still_mapped(self._progress.map, number, located.entry.runs)
         runs = [Run(block, len(places), int(places[0])) for block, places in live_runs]
-        return await self._take(located, runs)
+        return await self._read_runs(located, runs)
 
-    def _loaded(self, by_entry: Sequence[Sequence[Taken]]) -> MoveCargo:
+    def _loaded(self, by_entry: Sequence[Sequence[LoadedRun]]) -> MovePayload:
         """Build a payload in block order, so that adjacent blocks are stored together."""
-        cargo = MoveCargo(self._env, self._progress.size)
+        cargo = MovePayload(self._env, self._progress.size)
         for piece in sorted(
             (item for part in by_entry for item in part), key=lambda item: item.run
         ):
-            cargo.take(piece.run, piece.origin, piece.data)
+            cargo.add(piece.run, piece.origin, piece.data)
         return cargo
 
     async def _find(self, number: int) -> LocatedEntry | None:
         """Return an entry and its object, using the reader's cache if possible."""
         row = self._table.row(number)
-        return await self._recovery.told(self._reader.piece(row, number), row, number)
+        return await self._recovery.located_entry(self._reader.piece(row, number), row, number)
 
-    async def foreign(self, runs: Sequence[Run]) -> MoveCargo:
+    async def foreign(self, runs: Sequence[Run]) -> MovePayload:
         """Build a payload of mapped runs that are stored in a parent's objects."""
         by_object: dict[int, list[Run]] = {}
         for run in runs:
             by_object.setdefault(run.object_number, []).append(run)
-        by_entry: list[list[Taken]] = []
+        by_entry: list[list[LoadedRun]] = []
         for number, group in by_object.items():
             located = await self._find(number)
             if located is None:
                 raise NotFound("NoSuchObject", f"log entry {number} of a parent volume is missing")
-            by_entry.append(await self._take(located, group))
+            by_entry.append(await self._read_runs(located, group))
         return self._loaded(by_entry)
 
-    async def _take(self, located: LocatedEntry, runs: Sequence[Run]) -> list[Taken]:
+    async def _read_runs(self, located: LocatedEntry, runs: Sequence[Run]) -> list[LoadedRun]:
         """Read runs of one object. Raise NotFound if the object has been deleted."""
         if not runs:
             return []
         entry, piece = located
         low = min(run.offset for run in runs)
         high = max(run.offset + run.length for run in runs)
-        pieces: list[Taken] = []
+        pieces: list[LoadedRun] = []
         span: memoryview | None = None
         if len(runs) > WHOLE_RUNS:
             start, length = low * BLOCK_BYTES, (high - low) * BLOCK_BYTES
@@ -140,7 +140,7 @@ class Mover:
                 data = span[start - low * BLOCK_BYTES :][:length]
             for part, origin in origins(entry, run):
                 at = (part.block - run.block) * BLOCK_BYTES
-                pieces.append(Taken(part, origin, data[at : at + part.length * BLOCK_BYTES]))
+                pieces.append(LoadedRun(part, origin, data[at : at + part.length * BLOCK_BYTES]))
         return pieces
 
 
@@ -159,5 +159,5 @@ def origins(entry: Entry, run: Run) -> list[tuple[Run, int]]:
             break
         start, end = max(low, moved_run.offset), min(high, moved_run.offset + moved_run.length)
         skip = start - low
-        parts.append((Run(run.block + skip, end - start, run.place + skip), moved_run.origin))
+        parts.append((Run(run.block + skip, end - start, run.address + skip), moved_run.origin))
     return parts

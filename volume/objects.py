@@ -14,13 +14,13 @@ import xxhash
 
 from core.env import Buffer
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from store.contract import Near, Store
+from store.contract import LocalReader, Store
 from store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
 ACCOUNT = ".volumes"
 DATA_MARK = "data"  # Marks a log entry. One attachment adds the names of entries in order.
 DISCARDED_MAX = 32  # Per round. Other calls to the replicas wait while a round runs.
-TELLING_BYTES = 4096
+FINGERPRINT_BYTES = 4096
 _MARK = "application/x-ringstack-"
 
 
@@ -46,7 +46,7 @@ class Objects(Protocol):
     Every method may also raise Full, Unavailable, UnknownOutcome or Corrupt.
     """
 
-    async def make(self, volume: str, policy: str | None) -> str:
+    async def create_container(self, volume: str, policy: str | None) -> str:
         """Create a volume's container if it is missing, and return its policy name."""
         ...
 
@@ -91,11 +91,13 @@ class Objects(Protocol):
         """Read bytes [start, start+length) of an object, or raise NotFound if deleted."""
         ...
 
-    def near(self, piece: Piece) -> Near | None:
+    def local_reader(self, piece: Piece) -> LocalReader | None:
         """Return a local reader for a non-inline object known to be in local memory."""
         ...
 
-    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
+    async def read_byte_ranges(
+        self, ranges: Sequence[tuple[Piece, int, int]]
+    ) -> list[Buffer | None]:
         """Read many small (object, start, length) ranges of non-inline objects.
 
         A result is None if that range must be fetched with `read`.
@@ -128,7 +130,7 @@ class StoreObjects:
         self._store = store
         self._account = account
 
-    async def make(self, volume: str, policy: str | None) -> str:
+    async def create_container(self, volume: str, policy: str | None) -> str:
         await self._store.create_container(self._account, volume, policy=policy, change={})
         record = await self._store.get_container(self._account, volume)
         names = {known_policy.id: known_policy.name for known_policy in self._store.policies}
@@ -162,7 +164,7 @@ class StoreObjects:
         where = ObjectName(self._account, volume, name)
         # An entry is never replaced and ends with a checksum of its branch, number and time, so its
         # tail identifies it.
-        fingerprint = body[-TELLING_BYTES:] if mark == DATA_MARK else body
+        fingerprint = body[-FINGERPRINT_BYTES:] if mark == DATA_MARK else body
         draft = Draft(_MARK + mark, {}, etag=xxhash.xxh3_128_hexdigest(fingerprint))
         series = f"{name.rpartition('/')[0]}/" if mark == DATA_MARK else ""
         return self._store.put_bytes(where, body, draft, check=absent, series=series, stored=stored)
@@ -180,7 +182,7 @@ class StoreObjects:
             return Draft(_MARK + mark, {})
 
         where = ObjectName(self._account, volume, name)
-        await self._store.put_object(where, _once(body), finish, check=check)
+        await self._store.put_object(where, _single_chunk(body), finish, check=check)
 
     async def find(self, volume: str, name: str) -> Piece:
         stored = await self._store.get_object(ObjectName(self._account, volume, name))
@@ -197,11 +199,13 @@ class StoreObjects:
         parts = [part async for part in self._store.read(stored, start, length)]
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def near(self, piece: Piece) -> Near | None:
-        return self._store.near(piece.handle)
+    def local_reader(self, piece: Piece) -> LocalReader | None:
+        return self._store.local_reader(piece.handle)
 
-    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
-        return await self._store.read_stretches(
+    async def read_byte_ranges(
+        self, ranges: Sequence[tuple[Piece, int, int]]
+    ) -> list[Buffer | None]:
+        return await self._store.read_byte_ranges(
             [(piece.handle, start, length) for piece, start, length in ranges]
         )
 
@@ -226,5 +230,5 @@ class StoreObjects:
         return [row.name for row in page.rows]
 
 
-async def _once(body: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
     yield body

@@ -17,8 +17,8 @@ from core.errors import Corrupt, NotFound, RingstackError
 from volume.block_address import (
     HOLE,
     OFFSET_BITS,
+    Addresses,
     Group,
-    Places,
     Run,
     groups_of,
     holds_data,
@@ -32,11 +32,11 @@ from volume.log_state import Progress
 from volume.reader import CHUNK_BYTES, DIRECT_BYTES, Part, Reader
 
 STREAMS_MAX = 8
-FETCHES_AT_ONCE = 16
+FETCH_CONCURRENCY = 16
 TRIES = 5
 SCATTERED_RUNS = 8  # With at least this many runs, blocks are read object by object.
 SHORT_BYTES = 64 * BLOCK_BYTES  # Smaller reads from an object are batched with others.
-GROUPS_AT_ONCE = 32  # Groups read before yielding to the event loop.
+GROUPS_PER_YIELD = 32  # Groups read before yielding to the event loop.
 LARGE_BLOCKS = DIRECT_BYTES // BLOCK_BYTES
 LARGE_PIECES = 4
 AHEAD_BLOCKS_MIN = 16
@@ -83,12 +83,12 @@ class Window:
         All addresses are looked up before the first await.
         """
         pending: list[Run] = []
-        scattered: list[tuple[int, Places]] = []
+        scattered: list[tuple[int, Addresses]] = []
         for block, count in pieces:
             if count < SCATTERED_RUNS:
                 pending += self._stored(block, count)
                 continue
-            places = self.progress.map.places(block, count)
+            places = self.progress.map.addresses(block, count)
             if run_count(places) < SCATTERED_RUNS:
                 pending += [run for run in runs_of(block, places) if run.data]
             else:
@@ -100,7 +100,7 @@ class Window:
         if len(pending) == 1:
             await self._fetch(pending[0], target, first)
         elif pending:
-            limit = asyncio.Semaphore(FETCHES_AT_ONCE)
+            limit = asyncio.Semaphore(FETCH_CONCURRENCY)
 
             async def take(run: Run) -> None:
                 async with limit:
@@ -110,7 +110,7 @@ class Window:
 
     async def read_large(self, block: int, count: int) -> memoryview | None:
         """Read a run stored in a few long pieces directly, or else return None."""
-        places = self.progress.map.places(block, count)
+        places = self.progress.map.addresses(block, count)
         if run_count(places) > LARGE_PIECES or self.cipher is not None:
             return None
         runs = runs_of(block, places)
@@ -121,28 +121,28 @@ class Window:
             for run in runs
         ]
         parts = await asyncio.gather(
-            *(self.reader.whole(self.table, request) for request in requests)
+            *(self.reader.read_large(self.table, request) for request in requests)
         )
         fetched = [part for part in parts if part is not None]
         if len(fetched) < len(requests):  # The garbage collector has moved the data meanwhile.
             return None
         return memoryview(fetched[0] if len(fetched) == 1 else b"".join(fetched))
 
-    async def _collect(self, first: int, places: Places, target: memoryview) -> list[Run]:
+    async def _collect(self, first: int, places: Addresses, target: memoryview) -> list[Run]:
         """Read scattered blocks object by object; return the runs to fetch individually."""
         far: list[tuple[Part, Group]] = []
         for turn, group in enumerate(groups_of(places), 1):
             if not self._fill(group, first, target):
                 far.append((_part(group), group))
-            if turn % GROUPS_AT_ONCE == 0:
+            if turn % GROUPS_PER_YIELD == 0:
                 await asyncio.sleep(0)
         if not far:
             return []
         few = [part for part, _ in far if part.length < SHORT_BYTES]
         long = [part for part, _ in far if part.length >= SHORT_BYTES]
         short_data, long_data = await asyncio.gather(
-            self.reader.some(self.table, few),
-            asyncio.gather(*(self.reader.whole(self.table, part) for part in long)),
+            self.reader.read_parts(self.table, few),
+            asyncio.gather(*(self.reader.read_large(self.table, part) for part in long)),
         )
         data_by_part = dict(zip([*few, *long], [*short_data, *long_data], strict=True))
         rest = np.zeros_like(places)
@@ -183,7 +183,7 @@ class Window:
             target[low : low + BLOCK_BYTES] = block
 
     def _stored(self, block: int, count: int) -> list[Run]:
-        return [run for run in self.progress.map.runs(block, count) if holds_data(run.place)]
+        return [run for run in self.progress.map.runs(block, count) if holds_data(run.address)]
 
     async def _fetch(self, run: Run, target: memoryview, first: int) -> None:
         low = (run.block - first) * BLOCK_BYTES
@@ -192,15 +192,15 @@ class Window:
         try:
             await self.reader.fetch(self.table.row(number), number, run.offset, part)
         except NotFound:
-            await self._fetch_again(run, part)
+            await self._refetch(run, part)
             return
         if self.cipher is not None:
             part[:] = self.cipher.decrypt(run.block, part)
 
-    async def _fetch_again(self, run: Run, part: memoryview) -> None:
+    async def _refetch(self, run: Run, part: memoryview) -> None:
         """Refetch a run that the collector has moved, or raise Corrupt if it is lost."""
         for _ in range(TRIES):
-            self.reader.forget(run.object_number)
+            self.reader.evict(run.object_number)
             moved = [
                 moved_run for moved_run in self._stored(run.block, run.length) if moved_run.data
             ]
@@ -247,7 +247,7 @@ class Window:
         """Load a run's chunks into the cache, leaving errors to the actual read."""
         with contextlib.suppress(RingstackError):
             async with asyncio.TaskGroup() as group:
-                for run in self._stored(block, count)[:FETCHES_AT_ONCE]:
+                for run in self._stored(block, count)[:FETCH_CONCURRENCY]:
                     group.create_task(self._load(run))
 
     async def _load(self, run: Run) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from core.env import Buffer
 from core.errors import NotFound
-from store.contract import Near
+from store.contract import LocalReader
 from volume.branch import BranchTable, Row, entry_name
 from volume.contract import BLOCK_BYTES
 from volume.entry import Entry
@@ -24,7 +24,7 @@ from volume.objects import DATA_MARK, Objects, Piece
 CHUNK_BYTES = 64 * 1024
 # Reads of at least this size bypass the cache, unless it already has part of them.
 DIRECT_BYTES = 512 * 1024
-FINDS_AT_ONCE = 16
+LOOKUP_CONCURRENCY = 16
 TRIES = 2
 
 Key = tuple[int, int]  # Entry number and chunk index.
@@ -46,17 +46,17 @@ class Reader:
         self._cache_bytes = cache_bytes
         self._pieces_max = pieces_max
         self._pieces: OrderedDict[int, Piece] = OrderedDict()
-        self._near: dict[int, Near] = {}  # Local readers for the cached objects.
+        self._local_readers: dict[int, LocalReader] = {}  # Local readers for the cached objects.
         self._chunks: OrderedDict[Key, bytes] = OrderedDict()
-        self._held_bytes = 0
-        self._coming: dict[Key, asyncio.Future[None]] = {}
+        self._cached_bytes = 0
+        self._pending: dict[Key, asyncio.Future[None]] = {}
 
     def clear(self) -> None:
         """Empty the caches. The reader remains usable."""
         self._pieces.clear()
-        self._near.clear()
+        self._local_readers.clear()
         self._chunks.clear()
-        self._held_bytes = 0
+        self._cached_bytes = 0
 
     async def piece(self, row: Row, number: int) -> Piece:
         """Return an entry's object, or raise NotFound."""
@@ -82,7 +82,7 @@ class Reader:
     def _cache_piece(self, number: int, piece: Piece) -> None:
         self._pieces[number] = piece
         if len(self._pieces) > self._pieces_max:
-            self._near.pop(self._pieces.popitem(last=False)[0], None)
+            self._local_readers.pop(self._pieces.popitem(last=False)[0], None)
 
     async def fetch(self, row: Row, number: int, offset: int, target: memoryview) -> None:
         """Copy blocks from block `offset` into `target`, or raise NotFound if deleted."""
@@ -108,7 +108,7 @@ class Reader:
 
         On False, the data is not available locally and `target` has undefined contents.
         """
-        near = self._near.get(number)
+        near = self._local_readers.get(number)
         if near is None:
             piece = self._pieces.get(number)
             if piece is None:
@@ -116,16 +116,16 @@ class Reader:
             if piece.inline is not None:
                 target[:] = piece.inline[start : start + len(target)]
                 return True
-            near = self._objects.near(piece)
+            near = self._objects.local_reader(piece)
             if near is None:
                 return self._copy(number, start, target)
-            self._near[number] = near
+            self._local_readers[number] = near
         filled = near.fill(start, target)
         if near.lost:
-            del self._near[number]
+            del self._local_readers[number]
         return filled
 
-    async def some(self, table: BranchTable, requests: Sequence[Part]) -> list[Buffer | None]:
+    async def read_parts(self, table: BranchTable, requests: Sequence[Part]) -> list[Buffer | None]:
         """Read small parts of many entries in few calls.
 
         A result is None if that part must be fetched individually.
@@ -144,13 +144,13 @@ class Reader:
             else:
                 results[request] = piece.inline[request.start : request.start + request.length]
         parts = [(pieces[number], start, length) for number, start, length in remote]
-        results.update(zip(remote, await self._objects.read_some(parts), strict=True))
+        results.update(zip(remote, await self._objects.read_byte_ranges(parts), strict=True))
         return [results.get(request) for request in requests]
 
     async def _find(self, rows: Mapping[int, Row]) -> dict[int, Piece]:
         """Look up objects by entry number, omitting deleted ones."""
         pieces: dict[int, Piece] = {}
-        limit = asyncio.Semaphore(FINDS_AT_ONCE)
+        limit = asyncio.Semaphore(LOOKUP_CONCURRENCY)
 
         async def find(number: int, row: Row) -> None:
             async with limit:
@@ -169,7 +169,7 @@ class Reader:
             await asyncio.gather(*missing)
         return pieces
 
-    async def whole(self, table: BranchTable, part: Part) -> Buffer | None:
+    async def read_large(self, table: BranchTable, part: Part) -> Buffer | None:
         """Read a large part of an entry, or return None if the object was deleted.
 
         The data is copied only if some of it is cached.
@@ -190,7 +190,7 @@ class Reader:
     def _any(self, number: int, first: int, last: int) -> bool:
         """Return True if any chunk in [first, last] is cached or being fetched."""
         keys = [(number, chunk) for chunk in range(first, last + 1)]
-        return any(key in self._chunks or key in self._coming for key in keys)
+        return any(key in self._chunks or key in self._pending for key in keys)
 
     def _copy(self, number: int, start: int, target: bytearray | memoryview) -> bool:
         """Fill `target` from cached chunks, or return False if one is missing."""
@@ -215,7 +215,7 @@ class Reader:
         run: list[int] = []
         runs: list[list[int]] = []
         for chunk in range(first, last + 1):
-            coming = self._coming.get((number, chunk))
+            coming = self._pending.get((number, chunk))
             if coming is not None:
                 waiting.append(coming)
             if coming is not None or (number, chunk) in self._chunks:
@@ -239,14 +239,14 @@ class Reader:
         """Mark chunks as being fetched, so that other readers wait for them."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         for chunk in chunks:
-            self._coming[number, chunk] = future
+            self._pending[number, chunk] = future
         return future
 
     def _end(self, number: int, chunks: list[int], future: asyncio.Future[None]) -> None:
         """Wake the waiters, which recheck the cache and fetch the chunks if necessary."""
         for chunk in chunks:
-            if self._coming.get((number, chunk)) is future:
-                del self._coming[number, chunk]
+            if self._pending.get((number, chunk)) is future:
+                del self._pending[number, chunk]
         if not future.done():
             future.set_result(None)
 
@@ -257,19 +257,19 @@ class Reader:
             raw = memoryview(await self._objects.read(piece, start, length))
             for position, chunk in enumerate(chunks):
                 low = position * CHUNK_BYTES
-                self._keep((number, chunk), bytes(raw[low : low + CHUNK_BYTES]))
+                self._cache_chunk((number, chunk), bytes(raw[low : low + CHUNK_BYTES]))
         except NotFound:
-            self.forget(number)
+            self.evict(number)
             raise
 
-    def _keep(self, key: Key, data: bytes) -> None:
-        self._held_bytes += len(data) - len(self._chunks.get(key, b""))
+    def _cache_chunk(self, key: Key, data: bytes) -> None:
+        self._cached_bytes += len(data) - len(self._chunks.get(key, b""))
         self._chunks[key] = data
-        while self._held_bytes > self._cache_bytes and len(self._chunks) > 1:
+        while self._cached_bytes > self._cache_bytes and len(self._chunks) > 1:
             _, gone = self._chunks.popitem(last=False)
-            self._held_bytes -= len(gone)
+            self._cached_bytes -= len(gone)
 
-    def forget(self, number: int) -> None:
+    def evict(self, number: int) -> None:
         """Evict a deleted object from the manifest cache."""
         self._pieces.pop(number, None)
-        self._near.pop(number, None)
+        self._local_readers.pop(number, None)

@@ -31,7 +31,7 @@ from volume.state import Checkpoint, Part, State
 from volume.tuning import Tuning
 
 TAIL_BYTES = 64 * 1024
-LEAVES_AT_ONCE = 8
+LEAF_CONCURRENCY = 8
 NO_CONTAINER = "NoSuchContainer"
 
 
@@ -83,10 +83,12 @@ class Recovery:
             NotFound: The volume does not exist.
         """
         finding = self._objects.find(row.volume, entry_name(row, sequence))
-        located = await self.told(finding, row, sequence)
+        located = await self.located_entry(finding, row, sequence)
         return None if located is None else located.entry
 
-    async def told(self, finding: Awaitable[Piece], row: Row, sequence: int) -> LocatedEntry | None:
+    async def located_entry(
+        self, finding: Awaitable[Piece], row: Row, sequence: int
+    ) -> LocatedEntry | None:
         """Return an entry with its object, which `finding` looks up, or None."""
         try:
             piece = await finding
@@ -135,7 +137,7 @@ class Recovery:
         progress, leaves = await self._base(state, checkpoint)
         base_runs, tail = 0, list[Entry]()
         for part in checkpoint.deltas:
-            tail = list(decode_delta(await self._whole(part)))
+            tail = list(decode_delta(await self._read_object(part)))
             base_runs += sum(len(entry.runs) for entry in tail)
             for entry in tail:
                 progress.apply(entry)
@@ -147,7 +149,7 @@ class Recovery:
         table = await self._replay(state, progress, End(until, time_us), fresh)
         return Recovered(progress, table, leaves, base_runs, fresh, tail)
 
-    async def _whole(self, part: Part) -> bytes | memoryview:
+    async def _read_object(self, part: Part) -> bytes | memoryview:
         piece = await self._objects.find(part.volume, part.name)
         if piece.inline is not None:
             return piece.inline
@@ -163,7 +165,7 @@ class Recovery:
         piece = await self._objects.find(checkpoint.base.volume, checkpoint.base.name)
         root = decode_root(await self._tail(piece, TAIL_BYTES, root_bytes))
         extents = ExtentMap(root.leaf_blocks)
-        places = root.places()
+        places = root.leaf_addresses()
         await self._leaves(extents, places)
         progress = Progress(extents, _ledger(state, root, extents), root.position, root.size)
         progress.time_us = root.time_us
@@ -174,7 +176,7 @@ class Recovery:
         by_part: dict[Part, list[tuple[int, LeafAddress]]] = {}
         for number, address in places.items():
             by_part.setdefault(address.part, []).append((number, address))
-        limit = asyncio.Semaphore(LEAVES_AT_ONCE)
+        limit = asyncio.Semaphore(LEAF_CONCURRENCY)
 
         async def take(part: Part, group: Sequence[tuple[int, LeafAddress]]) -> None:
             async with limit:

@@ -25,7 +25,7 @@ TRIES = 40
 UNFINISHED_S = 3600  # Age at which an incomplete clone is abandoned.
 
 
-async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
+async def delete(context: VolumeContext, volume_id: str, after: str = "") -> None:
     """Delete a volume, and purge it unless clones still need it.
 
     Raises:
@@ -34,17 +34,17 @@ async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
         Overtaken: Another writer has opened the volume since the writer named by `after`.
     """
     for _ in range(TRIES):
-        loaded = await site.states.load(volume_id)
+        loaded = await context.states.load(volume_id)
         if loaded.state.deleted:
             break
         loaded.state.check_writer(after)
-        _refuse_snapshots(loaded.state)
-        end = await find_end(site, loaded.state)
+        _check_no_snapshots(loaded.state)
+        end = await find_end(context, loaded.state)
         try:
             only = loaded if after else None
-            closed = await close_branch(site, end, loaded.state.size, only=only)
+            closed = await close_branch(context, end, loaded.state.size, only=only)
             rows, position = closed.end.table.rows, closed.end.position
-            await site.states.swap(
+            await context.states.swap(
                 loaded, changed(loaded.state, deleted=True, rows=rows, position=position)
             )
             break
@@ -54,49 +54,49 @@ async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
         raise UnknownOutcome(
             "Contended", f"could not delete volume {volume_id} because of concurrent changes"
         )
-    await purge(site, volume_id)
+    await purge(context, volume_id)
 
 
-def _refuse_snapshots(state: State) -> None:
+def _check_no_snapshots(state: State) -> None:
     if any(pin.kind == SNAPSHOT for pin in state.pins):
         raise Conflict("HasSnapshots", f"volume {state.id} has snapshots")
 
 
-async def purge(site: VolumeContext, volume_id: str) -> None:
+async def purge(context: VolumeContext, volume_id: str) -> None:
     """Remove the data of a deleted volume that no clone needs, and unpin its parent."""
     try:
-        state = (await site.states.load(volume_id)).state
+        state = (await context.states.load(volume_id)).state
     except NotFound:
         with contextlib.suppress(NotFound):
-            await _drop(site, volume_id)
+            await _drop(context, volume_id)
         return
-    if not state.deleted or await clones_of(site, state):
+    if not state.deleted or await clones_of(context, state):
         return
-    await _empty(site, volume_id, keep=STATE)
+    await _empty(context, volume_id, keep=STATE)
     if state.key_id:
-        await site.keys.release(state.key_id, volume_id)
+        await context.keys.release(state.key_id, volume_id)
     if state.parent is not None:
-        await _unpin_parent(site, state.parent, volume_id)
-    await site.states.remove(volume_id)
-    await _drop(site, volume_id)
+        await _unpin_parent(context, state.parent, volume_id)
+    await context.states.remove(volume_id)
+    await _drop(context, volume_id)
 
 
-async def clones_of(site: VolumeContext, state: State) -> list[Pin]:
+async def clones_of(context: VolumeContext, state: State) -> list[Pin]:
     """Return the pins of clones that need this volume, dropping abandoned ones.
 
     A late clone stores its state and then checks its pin. This function removes the pin and then
     checks for the state. At least one side therefore sees the other.
     """
     needed = []
-    overdue_us = site.env.wall_us() - UNFINISHED_S * 1_000_000
+    overdue_us = context.env.wall_us() - UNFINISHED_S * 1_000_000
     for pin in state.pins:
         if pin.kind != CLONE:
             continue
-        if pin.created_us < overdue_us and not await _is_clone(site, pin.id, state.id):
-            await site.states.change(state.id, partial(without_pin, kind=CLONE, pin_id=pin.id))
-            if not await _is_clone(site, pin.id, state.id):
+        if pin.created_us < overdue_us and not await _is_clone(context, pin.id, state.id):
+            await context.states.change(state.id, partial(without_pin, kind=CLONE, pin_id=pin.id))
+            if not await _is_clone(context, pin.id, state.id):
                 continue
-            await site.states.change(state.id, partial(_with_clone, pin=pin))
+            await context.states.change(state.id, partial(_with_clone, pin=pin))
         needed.append(pin)
     return needed
 
@@ -106,53 +106,53 @@ def _with_clone(state: State, pin: Pin) -> State:
     return state if is_pinned else changed(state, pins=(*state.pins, pin))
 
 
-async def confirm_clone(site: VolumeContext, volume_id: str, parent: str) -> None:
+async def confirm_clone(context: VolumeContext, volume_id: str, parent: str) -> None:
     """Delete a new clone if its parent dropped the pin during creation.
 
     Raises:
         NotFound: The parent dropped the pin (NoSuchVolume).
     """
     try:
-        pin = (await site.states.load(parent)).state.pin(CLONE, volume_id)
+        pin = (await context.states.load(parent)).state.pin(CLONE, volume_id)
     except NotFound:
         pin = None
-    if pin is None and needs_parent((await site.states.load(volume_id)).state):
-        await delete(site, volume_id)
+    if pin is None and needs_parent((await context.states.load(volume_id)).state):
+        await delete(context, volume_id)
         raise NotFound("NoSuchVolume", f"volume {parent} has been deleted")
 
 
-async def _is_clone(site: VolumeContext, volume_id: str, parent: str) -> bool:
+async def _is_clone(context: VolumeContext, volume_id: str, parent: str) -> bool:
     try:
-        return (await site.states.load(volume_id)).state.parent == parent
+        return (await context.states.load(volume_id)).state.parent == parent
     except NotFound:
         return False
 
 
-async def _empty(site: VolumeContext, volume_id: str, *, keep: str = "") -> None:
+async def _empty(context: VolumeContext, volume_id: str, *, keep: str = "") -> None:
     """Delete all of a volume's objects except the one named `keep`."""
-    limit = asyncio.Semaphore(site.tuning.remove_at_once)
+    limit = asyncio.Semaphore(context.tuning.remove_concurrency)
 
     async def remove_object(name: str) -> None:
         async with limit:
-            await site.objects.remove(volume_id, name)
+            await context.objects.remove(volume_id, name)
 
     after = ""
     while True:
-        names = await site.objects.names(volume_id, "", after, PAGE)
+        names = await context.objects.names(volume_id, "", after, PAGE)
         await asyncio.gather(*(remove_object(name) for name in names if name != keep))
         if len(names) < PAGE:
             return
         after = names[-1]
 
 
-async def _drop(site: VolumeContext, volume_id: str) -> None:
+async def _drop(context: VolumeContext, volume_id: str) -> None:
     """Delete the container, first removing objects that a fenced writer still added."""
     for turn in range(TRIES):
         try:
-            await site.objects.drop(volume_id)
+            await context.objects.drop(volume_id)
             return
         except Conflict:
-            await _empty(site, volume_id)
+            await _empty(context, volume_id)
             await asyncio.sleep(0.01 * turn)
     raise UnknownOutcome(
         "NotEmpty",
@@ -160,24 +160,24 @@ async def _drop(site: VolumeContext, volume_id: str) -> None:
     )
 
 
-async def _unpin_parent(site: VolumeContext, parent: str, clone: str) -> None:
+async def _unpin_parent(context: VolumeContext, parent: str, clone: str) -> None:
     """Remove a clone's pin from its parent, and purge the parent if possible."""
     try:
-        await unpin(site, parent, CLONE, clone)
+        await unpin(context, parent, CLONE, clone)
     except NotFound:
         return
-    await purge(site, parent)
+    await purge(context, parent)
     with contextlib.suppress(NotFound):
-        await release_parent(site, parent)
+        await release_parent(context, parent)
 
 
-async def release_parent(site: VolumeContext, volume_id: str) -> None:
+async def release_parent(context: VolumeContext, volume_id: str) -> None:
     """Release a flattened volume's parent, once no earlier position needs it."""
-    state = (await site.states.load(volume_id)).state
+    state = (await context.states.load(volume_id)).state
     if state.parent is None or needs_parent(state) or state.deleted:
         return
-    await _unpin_parent(site, state.parent, volume_id)
-    await site.states.change(volume_id, _orphaned)
+    await _unpin_parent(context, state.parent, volume_id)
+    await context.states.change(volume_id, _orphaned)
 
 
 def _orphaned(state: State) -> State:

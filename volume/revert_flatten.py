@@ -19,7 +19,7 @@ from volume.takeover import close_branch
 
 
 async def revert(
-    site: VolumeContext,
+    context: VolumeContext,
     loaded: VersionedState,
     snapshot_id: str,
     owner: str,
@@ -34,20 +34,20 @@ async def revert(
     """
     state = loaded.state
     pin = state.snapshot(snapshot_id)
-    head = await site.recovery.at(state, state.newest, None)
+    head = await context.recovery.at(state, state.newest, None)
     end = LogEnd(head.progress.position, head.table)
-    closed = await close_branch(site, end, head.progress.size, only=only)
+    closed = await close_branch(context, end, head.progress.size, only=only)
     for entry in closed.entries:
         head.progress.apply(entry)
-    target = await site.recovery.at(state, pin.checkpoint, pin.position)
+    target = await context.recovery.at(state, pin.checkpoint, pin.position)
     position = closed.end.position
     ledger, extents = head.progress.ledger, target.progress.map
     ledger.rebase(extents.live(), position)
     extents.dirty = set(extents.leaves)
     progress = Progress(extents, ledger, position, pin.size)
-    progress.time_us = site.env.wall_us()
+    progress.time_us = context.env.wall_us()
     reverted = Recovered(progress, closed.end.table, {}, 0, [], [])
-    base = await Checkpointer(site, state.id, reverted, state.newest).store([], base=True)
+    base = await Checkpointer(context, state.id, reverted, state.newest).store([], base=True)
     retained = state.checkpoints if state.retention_s else ()
     new_state = changed(
         state,
@@ -59,11 +59,11 @@ async def revert(
         flattened=state.flattened if pin.position >= state.flattened else 0,
         owner=owner[:128],
     )
-    await site.states.swap(loaded, new_state)
-    await drop_parts(site, state, new_state)
+    await context.states.swap(loaded, new_state)
+    await drop_parts(context, state, new_state)
 
 
-async def flatten(site: VolumeContext, volume_id: str, disk: LogDisk) -> None:
+async def flatten(context: VolumeContext, volume_id: str, disk: LogDisk) -> None:
     """Copy all data from parent objects, and store a map independent of them."""
     await disk.upkeep.stop()
     position = await disk.upkeep.copy_foreign()
@@ -80,12 +80,12 @@ async def flatten(site: VolumeContext, volume_id: str, disk: LogDisk) -> None:
             checkpoints=(newest,),
         )
 
-    after = await site.states.change(volume_id, change)
-    await drop_parts(site, before, after)
+    after = await context.states.change(volume_id, change)
+    await drop_parts(context, before, after)
 
 
-async def drop_parts(site: VolumeContext, before: State, after: State) -> None:
+async def drop_parts(context: VolumeContext, before: State, after: State) -> None:
     """Delete the checkpoint objects that `before` needed and `after` does not."""
     for part in parts_of([before]) - parts_of([after]):
         if part.volume == after.id:
-            await site.objects.remove(part.volume, part.name)
+            await context.objects.remove(part.volume, part.name)

@@ -62,7 +62,7 @@ class Ledger:
 
     def __init__(self, first: int) -> None:
         self.first = first
-        self.deaths: dict[int, int] = {}
+        self.dead_since: dict[int, int] = {}
         self.blocks = 0
         self.live_blocks = 0
         self.dead_blocks = 0  # Blocks in objects that have no live block.
@@ -76,16 +76,16 @@ class Ledger:
     @property
     def memory_bytes(self) -> int:
         """Approximate memory used by the counts, in bytes."""
-        return 4 * PAGE * len(self._pages) + 100 * len(self.deaths)
+        return 4 * PAGE * len(self._pages) + 100 * len(self.dead_since)
 
     # -- Updates ----------------------------------------------------------------------------------
 
-    def born(self, number: int, blocks: int, *, moved: bool) -> None:
+    def add_entry(self, number: int, blocks: int, *, moved: bool) -> None:
         """Record a new entry, none of whose blocks is in the map yet."""
         self._put(number, blocks + 1 | (_MOVED if moved else 0))
         self.blocks += blocks
         self.dead_blocks += blocks
-        self.deaths[number] = number
+        self.dead_since[number] = number
 
     def _put(self, number: int, size: int) -> None:
         page = self._pages.get(number // PAGE)
@@ -127,7 +127,7 @@ class Ledger:
             return
         self._pages[number // PAGE].live[number % PAGE] += count
         self.live_blocks += count
-        if self.deaths.pop(number, None) is not None:
+        if self.dead_since.pop(number, None) is not None:
             self.dead_blocks -= self._size(number)
 
     def lost(self, displaced: Mapping[int, int], position: int) -> None:
@@ -141,7 +141,7 @@ class Ledger:
             live[number % PAGE] = left
             self.live_blocks -= count
             if not left:
-                self.deaths[number] = position
+                self.dead_since[number] = position
                 self.dead_blocks += self._size(number)
 
     def removed(self, number: int) -> None:
@@ -151,7 +151,7 @@ class Ledger:
             return
         size = self._size(number)
         self.blocks -= size
-        if self.deaths.pop(number, None) is not None:
+        if self.dead_since.pop(number, None) is not None:
             self.dead_blocks -= size
         page.sizes[number % PAGE] = 0
         page.count -= 1
@@ -166,9 +166,9 @@ class Ledger:
         Deaths after `limit` are ignored. It is the newest durable checkpoint or the start of the
         retention window.
         """
-        count = len(self.deaths)
-        numbers = np.fromiter(self.deaths.keys(), np.int64, count)
-        deaths = np.fromiter(self.deaths.values(), np.int64, count)
+        count = len(self.dead_since)
+        numbers = np.fromiter(self.dead_since.keys(), np.int64, count)
+        deaths = np.fromiter(self.dead_since.values(), np.int64, count)
         free = (deaths <= limit) & (numbers <= limit)
         for pin in retained:
             reads = (pin.position < deaths) | (numbers > pin.checkpoint)
@@ -234,7 +234,7 @@ class Ledger:
 
     def encode(self) -> bytes:
         """Encode the object sizes and deaths."""
-        deaths = np.array(sorted(self.deaths.items()), dtype="<u8").reshape(-1, 2)
+        deaths = np.array(sorted(self.dead_since.items()), dtype="<u8").reshape(-1, 2)
         rows = []
         for at, page in sorted(self._pages.items()):
             indexes = np.flatnonzero(page.sizes)
@@ -261,7 +261,7 @@ class Ledger:
         pairs = np.frombuffer(raw, "<u8", 2 * dead, _HEAD_BYTES).reshape(-1, 2).tolist()
         objects = np.frombuffer(raw, _OBJECT, count, _HEAD_BYTES + 16 * dead)
         ledger._fill(objects["number"].astype(np.int64), objects["size"].astype(np.uint16))
-        ledger.deaths = dict(pairs)
+        ledger.dead_since = dict(pairs)
         ledger.recount(live)
         return ledger
 
@@ -284,9 +284,9 @@ class Ledger:
         """Switch to another map at `position`. Objects it lacks die there at the latest."""
         for number in self.objects(self.first, 1 << 62).numbers.tolist():
             if live.get(number):
-                self.deaths.pop(number, None)
+                self.dead_since.pop(number, None)
             else:
-                self.deaths.setdefault(number, position)
+                self.dead_since.setdefault(number, position)
         self.recount(live)
 
     def recount(self, live: Mapping[int, int]) -> None:
@@ -294,7 +294,7 @@ class Ledger:
         for page in self._pages.values():
             page.live[:] = 0
         self.live_blocks = 0
-        self.dead_blocks = sum(self._size(number) for number in self.deaths)
+        self.dead_blocks = sum(self._size(number) for number in self.dead_since)
         for number, blocks in live.items():
             existing_page = self._pages.get(number // PAGE)
             if existing_page is not None and existing_page.sizes[number % PAGE]:

@@ -35,13 +35,13 @@ class Closed(NamedTuple):
     end: LogEnd
 
 
-def new_branch(site: VolumeContext) -> str:
+def new_branch(context: VolumeContext) -> str:
     """Return a new random branch ID."""
-    return site.env.random_bytes(BRANCH_ID_BYTES).hex()
+    return context.env.random_bytes(BRANCH_ID_BYTES).hex()
 
 
 async def close_branch(
-    site: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
+    context: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
 ) -> Closed:
     """Close the log after its last entry.
 
@@ -53,17 +53,17 @@ async def close_branch(
         Unavailable: The store does not respond.
     """
     if only is not None and end.table.last.branch != only.state.writer:
-        await site.states.swap(only, changed(only.state, rows=end.table.rows))
+        await context.states.swap(only, changed(only.state, rows=end.table.rows))
         raise Overtaken(only.state.id)
-    branch, table, position = new_branch(site), end.table, end.position
+    branch, table, position = new_branch(context), end.table, end.position
     entries: list[Entry] = []
-    if "no-end" in site.tuning.broken:
+    if "no-end" in context.tuning.broken:
         row = Row(position + 1, table.last.volume, branch)
         return Closed([], LogEnd(position, table.extended(row)))
     while True:
         row, sequence = table.last, position + 1
-        end_entry = Entry(END, row.branch, sequence, site.env.wall_us(), size, successor=branch)
-        stored = await _put(site, row, end_entry)
+        end_entry = Entry(END, row.branch, sequence, context.env.wall_us(), size, successor=branch)
+        stored = await _put(context, row, end_entry)
         entries.append(stored)
         position = sequence
         if stored.kind != END:
@@ -75,16 +75,16 @@ async def close_branch(
             raise Overtaken(row.volume)
 
 
-async def _put(site: VolumeContext, row: Row, end_entry: Entry) -> Entry:
+async def _put(context: VolumeContext, row: Row, end_entry: Entry) -> Entry:
     """Store an END entry, or return the entry that already occupies its slot."""
     name = entry_name(row, end_entry.sequence)
     while True:
         try:
-            await site.objects.add(row.volume, name, encode_footer(end_entry), END_MARK)
+            await context.objects.add(row.volume, name, encode_footer(end_entry), END_MARK)
             return end_entry
         except NotFound:
             raise NotFound("NoSuchVolume", f"there is no volume {row.volume}") from None
         except (PreconditionFailed, UnknownOutcome):
-            existing = await site.recovery.entry(row, end_entry.sequence)
+            existing = await context.recovery.entry(row, end_entry.sequence)
             if existing is not None:
                 return existing

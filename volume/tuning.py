@@ -39,7 +39,7 @@ class Tuning(NamedTuple):
     small_count: int = 1536
     small_quiet: int = 192  # Small objects that trigger a merge while the volume is idle.
     small_dead: int = 8192  # Dead single-block objects that may wait for an idle period.
-    look_every: int = 64  # Entries between checks for collectable garbage.
+    check_every: int = 64  # Entries between checks for collectable garbage.
     replay_ahead: int = 32
     cache_bytes: int = 32 * MIB
     pieces_max: int = 2048  # Objects with a cached manifest.
@@ -47,7 +47,7 @@ class Tuning(NamedTuple):
     view_lease_s: int = 24 * 3600
     kept_checkpoints: int = 32
     rows_kept: int = 16  # Branch rows in the state above which empty branches are removed.
-    remove_at_once: int = 16
+    remove_concurrency: int = 16
     broken: frozenset[str] = frozenset()
 
 

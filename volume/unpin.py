@@ -22,7 +22,7 @@ log = logging.getLogger("ringstack.volume")
 ATTEMPTS = 3
 
 
-async def unpin(site: VolumeContext, volume_id: str, kind: str, pin_id: str) -> None:
+async def unpin(context: VolumeContext, volume_id: str, kind: str, pin_id: str) -> None:
     """Remove a pin, if it exists, and free the space that it held.
 
     If the space cannot be freed now, the volume's next checkpoint frees it.
@@ -31,13 +31,13 @@ async def unpin(site: VolumeContext, volume_id: str, kind: str, pin_id: str) -> 
         NotFound: The volume does not exist.
         UnknownOutcome: The volume's state kept changing.
     """
-    pin = (await site.states.load(volume_id)).state.pin(kind, pin_id)
-    await site.states.change(volume_id, lambda state: without_pin(state, kind, pin_id))
+    pin = (await context.states.load(volume_id)).state.pin(kind, pin_id)
+    await context.states.change(volume_id, lambda state: without_pin(state, kind, pin_id))
     if pin is None:
         return
     for _ in range(ATTEMPTS):
         try:
-            await _delete_released_objects(site, volume_id, pin)
+            await _delete_released_objects(context, volume_id, pin)
         except (NotFound, PreconditionFailed, UnknownOutcome):
             continue  # Another process changed the state or replaced the checkpoint.
         except RingstackError as error:
@@ -45,13 +45,13 @@ async def unpin(site: VolumeContext, volume_id: str, kind: str, pin_id: str) -> 
         return
 
 
-async def _delete_released_objects(site: VolumeContext, volume_id: str, pin: Pin) -> None:
-    loaded = await site.states.load(volume_id)
+async def _delete_released_objects(context: VolumeContext, volume_id: str, pin: Pin) -> None:
+    loaded = await context.states.load(volume_id)
     state = loaded.state
     limit = state.checkpoints[0].position
     if state.deleted or pin.position >= limit:
         return
-    recovered = await site.recovery.at(state, state.newest, state.newest.position)
+    recovered = await context.recovery.at(state, state.newest, state.newest.position)
     ledger, other_pins = recovered.progress.ledger, retained_positions(state)
     # The ledger also lists objects that earlier checkpoints have deleted; skip those.
     skipped = ledger.removable(
@@ -62,17 +62,17 @@ async def _delete_released_objects(site: VolumeContext, volume_id: str, pin: Pin
         return
     freed_bytes = int(ledger.sizes_of(numbers).sum()) * BLOCK_BYTES
     # The swap fails if a pin was added or the volume was reverted since the state was loaded.
-    await site.states.swap(
+    await context.states.swap(
         loaded,
         changed(
             state,
-            horizon=max(state.horizon, *(ledger.deaths[number] for number in numbers)),
+            horizon=max(state.horizon, *(ledger.dead_since[number] for number in numbers)),
             stored_bytes=max(0, state.stored_bytes - freed_bytes),
         ),
     )
 
     async def delete(number: int) -> None:
         row = recovered.table.row(number)
-        await site.objects.remove(row.volume, entry_name(row, number))
+        await context.objects.remove(row.volume, entry_name(row, number))
 
-    await each(numbers, delete, at_once=site.tuning.remove_at_once)
+    await each(numbers, delete, at_once=context.tuning.remove_concurrency)

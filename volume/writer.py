@@ -17,12 +17,12 @@ from functools import partial
 
 from core.env import Env
 from core.errors import RingstackError
-from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay, touches
+from volume.batch import ZERO_RUN_BLOCKS, Batch, cut_zeros, overlay, touches
 from volume.block_address import NEVER
 from volume.branch import Row, entry_name
 from volume.cipher import BlockCipher
 from volume.context import VolumeContext
-from volume.contract import BLOCK_BYTES, Journal, Mark, Taken, Told
+from volume.contract import BLOCK_BYTES, Journal, Mark, WriteAcceptance, WriteCallback
 from volume.entry import Entry, encode_footer
 from volume.log import Log, Ticket
 from volume.read_view import LARGE_BLOCKS, Window
@@ -31,7 +31,7 @@ from volume.read_view import LARGE_BLOCKS, Window
 LONE_WRITES = 4
 
 
-class BatchCargo:
+class BatchPayload:
     """The log payload of a sealed batch."""
 
     def __init__(
@@ -71,23 +71,23 @@ class Writer:
 
     def __init__(
         self,
-        site: VolumeContext,
+        context: VolumeContext,
         row: Row,
         window: Window,
         *,
         size: int,
         noted: Callable[[Entry], None],
     ) -> None:
-        self._env = site.env
-        self._tuning = tuning = site.tuning
+        self._env = context.env
+        self._tuning = tuning = context.tuning
         self._window = window
-        self._noted = noted
+        self._on_committed = noted
         self.size = size
         self.volume_id = row.volume
         self._row = row
         self.log = Log(
-            site.objects,
-            site.recovery,
+            context.objects,
+            context.recovery,
             row,
             window=tuning.window,
             committed=self._committed,
@@ -114,23 +114,23 @@ class Writer:
             number = min(step, count - low)
             await self._ready()
             part = data[low * BLOCK_BYTES : (low + number) * BLOCK_BYTES]
-            if number < ZERO_STRETCH:
+            if number < ZERO_RUN_BLOCKS:
                 self.put_now(block + low, part)
-                if self._alone:
+                if self._flushes_every_write:
                     await asyncio.sleep(0)
             else:
                 self._put_sparsely(block + low, part)
 
-    def take(self, block: int, data: memoryview, on_done: Told) -> Taken:
-        """Buffer a few whole blocks without waiting (see `Disk.take`). May raise Fenced."""
+    def try_write(self, block: int, data: memoryview, on_done: WriteCallback) -> WriteAcceptance:
+        """Buffer a few whole blocks without waiting (see `Disk.try_write`). May raise Fenced."""
         self.log.check()
-        if len(data) >= ZERO_STRETCH * BLOCK_BYTES or self.log.crowded:
-            return Taken.NO
+        if len(data) >= ZERO_RUN_BLOCKS * BLOCK_BYTES or self.log.backlogged:
+            return WriteAcceptance.NO
         self.put_now(block, data)
-        if self._alone and self._last is not None and self._open.empty:
-            self._last.tell(on_done)
-            return Taken.TOLD_LATER
-        return Taken.YES
+        if self._flushes_every_write and self._last is not None and self._open.empty:
+            self._last.set_callback(on_done)
+            return WriteAcceptance.DEFERRED
+        return WriteAcceptance.YES
 
     def _put_sparsely(self, block: int, data: memoryview) -> None:
         """Buffer blocks in one batch, recording long zero stretches as holes."""
@@ -147,14 +147,14 @@ class Writer:
             else:
                 start = (low - block) * BLOCK_BYTES
                 self._open.write(low, data[start : start + count * BLOCK_BYTES])
-        self._taken(block, len(data), data)
+        self._after_write(block, len(data), data)
 
     def put_now(self, block: int, data: memoryview) -> None:
         """Buffer at most one batch of blocks without waiting."""
         if not self._open.can_write(block, len(data) // BLOCK_BYTES):
             self.seal()
         self._open.write(block, data)
-        self._taken(block, len(data), data)
+        self._after_write(block, len(data), data)
 
     async def zero(self, block: int, count: int) -> None:
         """Buffer a run of blocks to be zeroed."""
@@ -165,10 +165,10 @@ class Writer:
             if not self._open.can_zero(block + low, number):
                 self.seal()
             self._open.zero(block + low, number)
-            self._taken(block + low, number * BLOCK_BYTES, None)
+            self._after_write(block + low, number * BLOCK_BYTES, None)
 
     @property
-    def _alone(self) -> bool:
+    def _flushes_every_write(self) -> bool:
         """Whether the client flushes every write, so that batching would not help."""
         return self._lone_writes >= LONE_WRITES
 
@@ -176,13 +176,13 @@ class Writer:
         """Wait while too much data is buffered."""
         await self.log.wait_for_capacity(self._tuning.flush_timeout_s)
 
-    def _taken(self, block: int, length: int, data: memoryview | None) -> None:
+    def _after_write(self, block: int, length: int, data: memoryview | None) -> None:
         if self.journal is not None:
             self._mark = self.journal.change(block * BLOCK_BYTES, length, data)
         self._unflushed += 1
         if self._unflushed > 1:
             self._lone_writes = 0
-        if self._open.full or (self._alone and self.log.idle_slot):
+        if self._open.full or (self._flushes_every_write and self.log.idle_slot):
             self.seal()
         elif self._timer is None:
             loop = asyncio.get_running_loop()
@@ -203,7 +203,7 @@ class Writer:
             self._timer = None
         self._pending.append(batch)
         sent = partial(self._sent, self.journal, self._mark)
-        cargo = BatchCargo(batch, self._env, self.size, self._window.cipher, sent)
+        cargo = BatchPayload(batch, self._env, self.size, self._window.cipher, sent)
         self._last = self.log.send(cargo)
         sealed, self._sealed = self._sealed, None
         if sealed is not None:
@@ -253,17 +253,17 @@ class Writer:
             async with asyncio.timeout(timeout_s):
                 return await asyncio.shield(self._sealed)
         except TimeoutError:
-            raise self.log.why_late() from None
+            raise self.log.delay_error() from None
 
     def _committed(self, ticket: Ticket) -> None:
         assert ticket.entry is not None
-        if isinstance(ticket.cargo, BatchCargo):
+        if isinstance(ticket.payload, BatchPayload):
             batch = self._pending.popleft()
-            assert batch is ticket.cargo.batch
+            assert batch is ticket.payload.batch
         self._window.progress.apply(ticket.entry)
         if ticket.body:
             self._window.reader.remember(self._row, ticket.entry, ticket.body)
-        self._noted(ticket.entry)
+        self._on_committed(ticket.entry)
         if self.log.awaited and self.log.failure is None:
             self.log.awaited = False
             self.seal()
@@ -309,14 +309,14 @@ class Writer:
             await self._ready()
             contents = self.gathered(block)
             if contents is None:
-                address = self._window.progress.map.place(block)
+                address = self._window.progress.map.address(block)
                 contents = (
                     bytes(await self.read(block, 1)) if address != NEVER else bytes(BLOCK_BYTES)
                 )
                 newer = self.gathered(block)
                 if newer is not None:
                     contents = newer
-                elif self._window.progress.map.place(block) != address:
+                elif self._window.progress.map.address(block) != address:
                     continue
             merged = bytearray(contents)
             merged[start : start + len(data)] = data
@@ -329,7 +329,7 @@ class Writer:
     async def hold(self) -> None:
         """Stop sending entries and wait until none is in flight. See `release`."""
         self.log.paused = True
-        await self.log.settle()
+        await self.log.drain()
 
     def release(self) -> None:
         """Resume after `hold`."""

@@ -42,7 +42,7 @@ async def gather(service: BlockService) -> Gathered:
         Unavailable: The ring does not respond.
     """
     notes: list[str] = []
-    data = await service.volumes.for_service("").everything()
+    data = await service.volumes.for_service("").list_all()
     async with service.database.read() as db:
         facts = {table: await rows_of(db, table, columns) for table, columns in COLUMNS.items()}
     now_us = service.now_us()

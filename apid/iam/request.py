@@ -163,7 +163,7 @@ class IamRequest(NamedTuple):
         principal_names = policy.principals_in(text)
         ids = await principals.ids_of(self.db, principal_names)
         _read(partial(policy.check_principals_exist, principal_names), ids)
-        return {"trust": text, "trusted": policy.people_of(principal_names, ids)}
+        return {"trust": text, "trusted": policy.resolve_principal_ids(principal_names, ids)}
 
     def _document(self, name: str, chars_max: int) -> str:
         text = self.long_text(name, policy.POLICY_BYTES_MAX)

@@ -95,7 +95,7 @@ class RebalanceMonitor:
         if goal is not None and self._later.after != epoch.number:
             self._later = await asyncio.to_thread(_later, goal, epoch, tables)
         left_bytes = left.size_bytes + self._later.size_bytes
-        self._estimate.saw(
+        self._estimate.add_sample(
             asyncio.get_running_loop().time(),
             epoch=epoch.number,
             joint=epoch.joint,
@@ -111,7 +111,7 @@ class RebalanceMonitor:
             left_bytes,
             left.parts + self._later.parts,
             self._estimate.rate_bytes_s,
-            self._estimate.left_s(self._later.parts),
+            self._estimate.remaining_s(self._later.parts),
             tuple(device for device in epoch.devices if device.id in target_ids - tables.keys()),
         )
 

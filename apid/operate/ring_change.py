@@ -233,7 +233,7 @@ def replace_device(
         draft = draft.without_device(old_id).with_device(new)
         gone = {old_id, *(voices.silent - {remaining.id for remaining in draft.devices})}
         label = f"device {', '.join(map(str, sorted(gone)))}"
-        store.go_on_without(gone, label, doubtful=voices.doubtful, accept_loss=accept_loss)
+        store.declare_lost(gone, label, doubtful=voices.doubtful, accept_loss=accept_loss)
         store.write_draft(draft)
     return number
 

@@ -116,7 +116,7 @@ def _state(status: int, head: bytes, version: bytes) -> str:
         return "bad"
     if status != wire.OK:
         return "silent"
-    register = wire.decode_held(head)
+    register = wire.decode_replica_state(head)
     if register.ballot == version or not (version or register.flags & wire.LIVE):
         return "good"
     return "older" if any(register.ballot) else "absent"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from core.errors import Refused
-from volume.contract import Disk, Taken, Told
+from volume.contract import Disk, WriteAcceptance, WriteCallback
 
 
 class ReadOnly:
@@ -26,10 +26,12 @@ class ReadOnly:
         """The size in bytes."""
         return self._disk.size
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         """Decline the write."""
         del offset, data, on_done
-        return Taken.NO
+        return WriteAcceptance.NO
 
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
         del offset, data, durable

@@ -35,7 +35,7 @@ import xxhash
 
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.real import boot_id, make_directory, memory_id
-from volume.contract import Attachment, Mark, Taken, Told
+from volume.contract import Attachment, Mark, WriteAcceptance, WriteCallback
 
 log = logging.getLogger("ringstack.volume")
 
@@ -393,18 +393,22 @@ class SpooledDisk:
         if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.store():
             await self.flush()
 
-    def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
+    def try_write(
+        self, offset: int, data: bytes | memoryview, on_done: WriteCallback
+    ) -> WriteAcceptance:
         """See `Disk`."""
         spool = self._spool
         if spool.unflushed_bytes > FLUSH_BYTES or not spool.has_room:
-            return Taken.NO
-        outcome = self._disk.take(offset, data, partial(self._acknowledge, on_done, spool.mark()))
-        if outcome == Taken.YES and not spool.store():
+            return WriteAcceptance.NO
+        outcome = self._disk.try_write(
+            offset, data, partial(self._acknowledge, on_done, spool.mark())
+        )
+        if outcome == WriteAcceptance.YES and not spool.store():
             self._acknowledge_after_flush(on_done)
-            return Taken.TOLD_LATER
+            return WriteAcceptance.DEFERRED
         return outcome
 
-    def _acknowledge(self, on_done: Told, before: Mark, durable: bool) -> None:  # noqa: FBT001
+    def _acknowledge(self, on_done: WriteCallback, before: Mark, durable: bool) -> None:  # noqa: FBT001
         """Acknowledge a write.
 
         If it is durable, so are all earlier writes, and the spool must record that first.
@@ -419,7 +423,7 @@ class SpooledDisk:
         else:
             on_done(durable)
 
-    def _acknowledge_after_flush(self, on_done: Told) -> None:
+    def _acknowledge_after_flush(self, on_done: WriteCallback) -> None:
         """Acknowledge a write that cannot be spooled once a flush succeeds or finally fails."""
 
         async def work() -> None:

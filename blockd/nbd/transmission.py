@@ -24,7 +24,7 @@ from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, Agreed
 from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
 from core.runtime.malloc_tuning import unfilled
-from volume.contract import Extent, Fenced, Taken
+from volume.contract import Extent, Fenced, WriteAcceptance
 
 log = logging.getLogger("ringstack.nbd")
 
@@ -250,14 +250,14 @@ class Transmission(asyncio.BufferedProtocol):
         mark = object()
         on_done = partial(self._taken, request, len(payload), mark)
         try:
-            outcome = self._export.disk.take(request.offset, memoryview(payload), on_done)
+            outcome = self._export.disk.try_write(request.offset, memoryview(payload), on_done)
         except RingstackError:
             return False
-        if outcome == Taken.NO:
+        if outcome == WriteAcceptance.NO:
             return False
         self._running.add(mark)
         # Defer the reply, so that the volume's own sends for this write go first.
-        if outcome == Taken.YES:
+        if outcome == WriteAcceptance.YES:
             asyncio.get_running_loop().call_soon(on_done, False)
         return True
 

@@ -42,7 +42,7 @@ def sweep(data: Path, *, as_json: bool) -> None:
             click.echo(f"pass {swept.generation} is postponed: {swept.problem}")
         else:
             click.echo(
-                f"pass {swept.generation}: {swept.looked_at:,} old blobs checked, "
+                f"pass {swept.generation}: {swept.scanned:,} old blobs checked, "
                 f"{swept.dropped:,} deleted"
             )
     sys.exit(bool(swept.problem) or not reclaimed.complete)

@@ -27,7 +27,7 @@ from objectd.index import rows
 from store import names
 from store.cluster import Cluster, Target
 from store.record import Extent
-from store.repair.peers import answer, call_for_body
+from store.repair.peers import call_device, call_for_body
 
 PAGE = 2_000
 TRIES = 4
@@ -64,8 +64,8 @@ class Checker:
         self._ranges: dict[bytes, set[int]] = defaultdict(set)
         self._speakers: dict[bytes, int] = {}
         self._pieces: dict[bytes, Pieces] = {}
-        self._uncertain: dict[tuple[bytes, bytes], maintenance_wire.NamingRow] = {}
-        self._doubted: list[maintenance_wire.NamingRow] = []
+        self._uncertain: dict[tuple[bytes, bytes], maintenance_wire.ReferencingRecord] = {}
+        self._doubted: list[maintenance_wire.ReferencingRecord] = []
         self._swept = 0  # The last completed sweep pass.
         self.report = Report()
 
@@ -99,7 +99,7 @@ class Checker:
         for target in self._placement.targets.values():
             name = self._names[target.device]
             try:
-                frame = await answer(target.link, wire.GENERATION, target.device, b"")
+                frame = await call_device(target.link, wire.GENERATION, target.device, b"")
                 body = await call_for_body(target.link, wire.STATUS, target.device, b"")
             except Unavailable:
                 self.report.find("away", f"{name} is unreachable")
@@ -107,7 +107,7 @@ class Checker:
             self._targets[target.device] = target
             state = maintenance_wire.decode_generation(frame.head)
             # A running or postponed sweep pass has not dropped anything yet.
-            swept = state.number - state.whole
+            swept = state.number - state.complete
             self._swept = max(self._swept, swept)
             if frame.epoch != epoch:
                 self.report.notes.append(f"{name} uses ring epoch {frame.epoch}, not {epoch}")
@@ -235,7 +235,9 @@ class Checker:
             *(target.link.ask(wire.READ, target.device, head) for target in targets)
         )
         return {
-            position: wire.decode_held(frame.head).ballot if frame.status == wire.OK else ZERO
+            position: wire.decode_replica_state(frame.head).ballot
+            if frame.status == wire.OK
+            else ZERO
             for position, frame in enumerate(frames)
         }
 
@@ -243,10 +245,9 @@ class Checker:
         findings = []
         for device in (self._ranges[range_id] - homes) & self._targets.keys():
             stats = await self._stats(self._targets[device], range_id)
-            if stats.held and not self._placement.epoch.joint:
-                text = (
-                    f"{self._names[device]} holds {stats.held} registers of range {range_id.hex()}"
-                )
+            if stats.stored_count and not self._placement.epoch.joint:
+                name, count = self._names[device], stats.stored_count
+                text = f"{name} holds {count} registers of range {range_id.hex()}"
                 findings.append(Finding("stray", text))
         return findings
 
@@ -256,7 +257,9 @@ class Checker:
             raise Unavailable("Away", "the device is unreachable")
         for _ in range(TRIES):
             before = await self._stats(target, range_id)
-            listed = [row async for row in self._rows(target, range_id)] if before.held else []
+            listed = (
+                [row async for row in self._rows(target, range_id)] if before.stored_count else []
+            )
             after = await self._stats(target, range_id)
             if before == after:
                 break
@@ -365,9 +368,9 @@ class Checker:
     async def _records_of(self, target: Target) -> None:
         after = b""
         while True:
-            head = wire.encode(maintenance_wire.NamingCall(0, False, after))
-            body = await call_for_body(target.link, wire.NAMING, target.device, head)
-            page = maintenance_wire.decode_naming(body)
+            head = wire.encode(maintenance_wire.ReferencesCall(0, False, after))
+            body = await call_for_body(target.link, wire.REFERENCES, target.device, head)
+            page = maintenance_wire.decode_references(body)
             for row in page.rows:
                 speaker = self._speakers.get(row.range_id, -1)
                 if speaker == target.device:
@@ -382,7 +385,7 @@ class Checker:
             if not after:
                 return
 
-    def _check_record(self, row: maintenance_wire.NamingRow) -> None:
+    def _check_record(self, row: maintenance_wire.ReferencingRecord) -> None:
         """Mark a record's blobs as referenced, and queue a recheck if pieces are missing."""
         self.report.looked["records"] += 1
         is_complete = True
@@ -394,7 +397,7 @@ class Checker:
         if not is_complete:
             self._doubted.append(row)
 
-    def _blobs(self, row: maintenance_wire.NamingRow) -> Iterable[Extent]:
+    def _blobs(self, row: maintenance_wire.ReferencingRecord) -> Iterable[Extent]:
         try:
             return names.blobs_of(row.meta)
         except Corrupt as error:
@@ -409,7 +412,7 @@ class Checker:
         }
         return lack_of(extent, pieces, policy, homes)
 
-    async def _recheck_record(self, row: maintenance_wire.NamingRow, *, last: bool) -> None:
+    async def _recheck_record(self, row: maintenance_wire.ReferencingRecord, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
         now = await self._newest(row)
         if now is None:
@@ -424,8 +427,10 @@ class Checker:
                 return
             self.report.find(*lack.finding(repr(row.name.decode()), extent.blob))
 
-    async def _newest(self, row: maintenance_wire.NamingRow) -> maintenance_wire.NamingRow | None:
-        best: maintenance_wire.NamingRow | None = None
+    async def _newest(
+        self, row: maintenance_wire.ReferencingRecord
+    ) -> maintenance_wire.ReferencingRecord | None:
+        best: maintenance_wire.ReferencingRecord | None = None
         top = b""
         call = wire.Read(row.range_id, row.name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
         for target in self._placement.index_replicas(row.range_id).targets:
@@ -434,14 +439,16 @@ class Checker:
             frame = await target.link.ask(wire.READ, target.device, wire.encode(call))
             if frame.status != wire.OK:
                 continue
-            register = wire.decode_held(frame.head)
+            register = wire.decode_replica_state(frame.head)
             if register.ballot > top:
                 top = register.ballot
                 start = register.summary_bytes
                 meta = bytes(frame.body[start : start + register.meta_bytes])
-                live = register.flags & wire.NAMES
+                live = register.flags & wire.HAS_BLOBS
                 best = (
-                    maintenance_wire.NamingRow(row.range_id, row.name, top, meta) if live else None
+                    maintenance_wire.ReferencingRecord(row.range_id, row.name, top, meta)
+                    if live
+                    else None
                 )
         return best
 
@@ -531,7 +538,7 @@ class Checker:
         self.report.looked["bytes"] += len(frame.body)
         good = frame.status == wire.OK
         if good:
-            register = wire.decode_held(frame.head)
+            register = wire.decode_replica_state(frame.head)
             good = not register.meta_bytes or wire.digest_of(frame.body) == register.digest
         if not good:
             where = f"{self._names[target.device]}: register {name!r} of range {range_id.hex()}"

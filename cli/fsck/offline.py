@@ -19,10 +19,10 @@ from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
 from objectd.device import Device
 from objectd.identity import DeviceIdentity, read_identity
-from objectd.index.interface import LOST_LOG, MADE_AGAIN
+from objectd.index.interface import LOST_LOG, REBUILD_CODES
 from objectd.index.lmdb import LmdbIndex, copy_trusted
 from objectd.log.segment_list import write_list
-from objectd.maintenance.verify import SHOWN_MAX, differences, verify_device
+from objectd.maintenance.verify import REPORTED_MAX, differences, verify_device
 from objectd.readonly import ReadOnlyDisk
 from objectd.state import save_state
 from ring.device import Device as RingDevice
@@ -150,8 +150,8 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
         new = Device(RealEnv(), disk, LmdbIndex(path / NEW), identity)
         old, has_lost = _open_on_index_copy(path, Path(scratch) / "old", identity, report)
         if old is not None:
-            old.write_accounts()
-            new.write_accounts()
+            old.write_counters()
+            new.write_counters()
             _compare(old, new, report)
         else:
             report.notes.append("there was no trusted index to compare with")
@@ -189,7 +189,7 @@ def _open_on_index_copy(
         return Device(RealEnv(), ReadOnlyDisk(path), index, identity), False
     except Corrupt as error:
         index.close(clean=False)
-        if error.code not in MADE_AGAIN:
+        if error.code not in REBUILD_CODES:
             raise
         report.find("log", f"{identity.name}: {error.message}")
         return None, error.code == LOST_LOG
@@ -210,7 +210,7 @@ def _report_lost(device: Device, report: Report) -> None:
 def _compare(old: Device, new: Device, report: Report) -> None:
     generation = new.generation.number
     for position, text in enumerate(differences(old.index, new.index, generation)):
-        if position < SHOWN_MAX:
+        if position < REPORTED_MAX:
             report.find("count", f"{new.identity.name}: {text}")
         else:
             report.counts["count"] += 1

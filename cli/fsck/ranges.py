@@ -40,7 +40,7 @@ def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats
 
 def miscounted(device: str, range_id: bytes, listing: ReplicaListing) -> list[Finding]:
     """Return a finding if a replica's statistics disagree with its listing."""
-    reported = (listing.stats.held, listing.stats.count, listing.stats.digest)
+    reported = (listing.stats.stored_count, listing.stats.count, listing.stats.digest)
     if reported == (len(listing.ballots), listing.live, listing.digest):
         return []
     return [

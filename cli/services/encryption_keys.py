@@ -21,7 +21,7 @@ from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
 from proxy.encryption.envelope import DEFAULT
-from proxy.encryption.master_keys import KEPT_MAX, FileMasters, NamedKey, StoredKeys
+from proxy.encryption.master_keys import CLUSTER_KEY_VERSIONS_MAX, FileMasters, NamedKey, StoredKeys
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 
@@ -67,7 +67,7 @@ def rotate(data: Path, name: str) -> None:
     require_primary_for_keys(installation)
     # Raises if the cloud has never started and so has no key.
     FileMasters(installation.object_keys).current()
-    number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
+    number = keyring.rotate(installation.object_keys, RealEnv(), CLUSTER_KEY_VERSIONS_MAX)
     click.echo(
         f"version {number} of the default master key is now active; older versions are retained"
     )

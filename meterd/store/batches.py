@@ -87,7 +87,7 @@ class RingBatches:
         try:
             await self._objects.add(room, name, batch.raw, "batch")
         except NotFound:
-            await self._objects.make(room, None)
+            await self._objects.create_container(room, None)
             await self.store(batch)
         except PreconditionFailed:
             log.debug("received a duplicate batch")

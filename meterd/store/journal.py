@@ -267,7 +267,7 @@ class Journal:
         try:
             return await self._objects.find(ROOM, MANIFEST)
         except NotFound:
-            await self._objects.make(ROOM, None)
+            await self._objects.create_container(ROOM, None)
         try:
             await self._objects.add(ROOM, MANIFEST, manifests.encode(Manifest()), "state")
         except PreconditionFailed:

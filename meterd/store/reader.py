@@ -144,7 +144,7 @@ class Reader:
         loaded: Columns = {}
         far = [key for key, (piece, _, _) in ranges.items() if piece.inline is None]
         if far:
-            read = await self._objects.read_some([ranges[key] for key in far])
+            read = await self._objects.read_byte_ranges([ranges[key] for key in far])
             loaded = {
                 key: bytes(data) for key, data in zip(far, read, strict=True) if data is not None
             }

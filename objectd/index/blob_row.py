@@ -19,9 +19,9 @@ def apply_blob(device: IndexedLog, damage: Damage, scanned: Scanned) -> None:
     value = device.index.get(key)
     if value is not None:
         old = rows.unpack_blob(value)
-        if old.place == scanned.place:
+        if old.position == scanned.position:
             return
-        device.account_segment(old.place, -1)
+        device.account_segment(old.position, -1)
         partition_digest.count_piece(device.index, partition, scanned.key, old, sign=-1)
     else:
         device.blob_count += 1
@@ -29,7 +29,7 @@ def apply_blob(device: IndexedLog, damage: Damage, scanned: Scanned) -> None:
     head = records.decode_blob_head(scanned.head)
     stamp = head.stamp if value is None else max(head.stamp, old.stamp)
     row = BlobRow(
-        scanned.place,
+        scanned.position,
         header.head_bytes,
         header.body_bytes,
         header.wall_us,
@@ -39,19 +39,19 @@ def apply_blob(device: IndexedLog, damage: Damage, scanned: Scanned) -> None:
     )
     device.index.put(key, rows.pack_blob(row))
     partition_digest.count_piece(device.index, partition, scanned.key, row, sign=1)
-    device.account_segment(scanned.place, 1)
+    device.account_segment(scanned.position, 1)
 
 
 def apply_drop(device: IndexedLog, damage: Damage, scanned: Scanned, target: bytes) -> None:
     """Remove a blob or piece from the index if it precedes the record's limit."""
-    limit = records.drop_limit(scanned.key) or scanned.place
+    limit = records.drop_limit(scanned.key) or scanned.position
     partition = device.partition_of(target[: wire.BLOB_ID_BYTES])
     prefix = rows.blob_prefix(partition, target)
     for key, value in list(device.index.scan(prefix, prefix + b"\xff\xff")):
         row = rows.unpack_blob(value)
-        if row.place < limit:
+        if row.position < limit:
             piece = key[rows.PARTITIONED_BYTES :]
-            device.account_segment(row.place, -1)
+            device.account_segment(row.position, -1)
             device.index.delete(key)
             device.blob_count -= 1
             partition_digest.count_piece(device.index, partition, piece, row, sign=-1)

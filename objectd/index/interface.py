@@ -16,7 +16,7 @@ FORMAT = 7  # Version of the key and value layout. An index with another version
 
 BAD_ROW = "BadRow"  # Error code for an index that differs from the data written to it.
 LOST_LOG = "LostLog"  # Error code for an index with records that the log has lost.
-MADE_AGAIN = frozenset({BAD_ROW, LOST_LOG})
+REBUILD_CODES = frozenset({BAD_ROW, LOST_LOG})
 
 
 class Index(Protocol):
@@ -55,7 +55,7 @@ class Index(Protocol):
         """Mark the index as corrupt, so that the next start rebuilds it."""
         ...
 
-    def lasted(self) -> None:
+    def mark_stable(self) -> None:
         """Record that the process has run stably with this index. May raise OSError."""
         ...
 

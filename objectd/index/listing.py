@@ -75,13 +75,13 @@ class Pager:
             if not value:
                 if not name and call.reverse:
                     continue  # No name precedes the empty name.
-                self._go_on_after(name)
+                self._resume_after(name)
                 self._size = size
                 return None
             if len(digest_parts) >= limit or size > bytes_max:
                 truncated = True
                 break
-            if not rows.sound(value):
+            if not rows.checksum_matches(value):
                 raise Corrupt(BAD_ROW, "an index row failed verification")
             ballot, flags = value[:16], value[16]
             summary = b"" if witness else rows.peek_summary(value)
@@ -96,7 +96,7 @@ class Pager:
         digest_parts.append(MORE if truncated else DONE)
         return wire.encode_page(page, truncated=truncated, digest=digest_of(b"".join(digest_parts)))
 
-    def _go_on_after(self, name: bytes) -> None:
+    def _resume_after(self, name: bytes) -> None:
         if self._call.reverse:
             self._high = name
         else:
@@ -108,7 +108,7 @@ def _plain(
 ) -> Iterable[NameRow]:
     """Yield every matching name in order. An empty value signals a pause."""
     base = rows.REGISTER_TABLE + call.range_id
-    flag_mask = call.shown
+    flag_mask = call.visible_flags
     dead = call.dead
     for name, value in _ordered(index, base, low, high, reverse=call.reverse):
         if dead or value[16] & flag_mask:
@@ -130,7 +130,7 @@ def _names(
     under it lies beyond the marker. It is skipped if it equals the marker, because the previous
     page ended with it.
     """
-    prefix, delimiter, flag_mask = call.prefix, call.delimiter, call.shown
+    prefix, delimiter, flag_mask = call.prefix, call.delimiter, call.visible_flags
     base = rows.REGISTER_TABLE + call.range_id
     while True:
         jumped = False

@@ -39,7 +39,7 @@ CLEAN = "clean"
 STARTS = "starts"  # Counts consecutive opens by processes that died soon afterwards.
 STARTS_MAX = 3
 DATA = "data.mdb"
-LEFT = "left"  # Records the state of the data file at its last commit or close.
+LAST_STATE = "left"  # Records the state of the data file at its last commit or close.
 COMMIT_NS = 2 * 10**9  # Generous bound on the duration of a commit, which takes milliseconds.
 # This means that one page was mistaken for another.
 DISORDER = "the keys of the index are not in order"
@@ -76,16 +76,16 @@ class LmdbIndex:
             max_dbs=0,
         )
         self._txn: Any = self._env.begin(write=True)
-        self._note_change()
+        self._record_change_time()
 
-    def _note_change(self, ahead_ns: int = 0) -> None:
+    def _record_change_time(self, ahead_ns: int = 0) -> None:
         """Record the file's last change time, or allow changes for `ahead_ns` from now.
 
         If this fails, the index is rebuilt at the next start.
         """
         with contextlib.suppress(OSError):
             status = (self._path / DATA).stat()
-            fd = os.open(self._path / LEFT, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fd = os.open(self._path / LAST_STATE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
                 until_ns = status.st_ctime_ns
                 if ahead_ns:
@@ -157,14 +157,14 @@ class LmdbIndex:
     def commit(self) -> None:
         """Commit to the page cache, without syncing, and start a new transaction."""
         # Covers the case that the process is killed during the commit.
-        self._note_change(COMMIT_NS)
+        self._record_change_time(COMMIT_NS)
         try:
             self._txn.commit()
         # LMDB reports a full disk with several different errors. The previous state is intact.
         except lmdb.Error as error:
             raise OSError(errno.EIO, str(error)) from None
         finally:
-            self._note_change()
+            self._record_change_time()
             self._txn = self._env.begin(write=True)
 
     def distrust(self) -> None:
@@ -172,14 +172,14 @@ class LmdbIndex:
         self._distrusted = True
         (self._path / CLEAN).unlink(missing_ok=True)
 
-    def lasted(self) -> None:
+    def mark_stable(self) -> None:
         """Reset the count of early crashes, because the index has proved readable."""
         (self._path / STARTS).unlink(missing_ok=True)
 
     def close(self, *, clean: bool) -> None:
         """Discard uncommitted writes. If `clean` is true, sync and write the clean marker."""
         with contextlib.suppress(OSError):
-            self.lasted()
+            self.mark_stable()
         self._txn.abort()
         if clean and not self._distrusted:
             # A failure here only makes the index less trusted, not incorrect.
@@ -221,7 +221,7 @@ def _trusted(path: Path) -> bool:
     try:
         written = (path / CLEAN).read_bytes()
         if written == _mark(CLEAN.encode()):
-            left = path / LEFT  # Earlier releases did not write this file.
+            left = path / LAST_STATE  # Earlier releases did not write this file.
             return not left.exists() or left.read_bytes() == _last_commit(path)
         memory = memory_id(path)
         if not memory or written != _mark(memory):
@@ -236,7 +236,7 @@ def _trusted(path: Path) -> bool:
 
 
 def _mark_clean(path: Path) -> None:
-    write_durably(path / LEFT, _last_commit(path))
+    write_durably(path / LAST_STATE, _last_commit(path))
     write_durably(path / CLEAN, _mark(CLEAN.encode()))
 
 
@@ -249,7 +249,7 @@ def _is_untouched(path: Path) -> bool:
         OSError: A file cannot be read.
         ValueError: The record is malformed.
     """
-    status, left = (path / DATA).stat(), (path / LEFT).read_bytes()
+    status, left = (path / DATA).stat(), (path / LAST_STATE).read_bytes()
     return status.st_ino == int(left[:16], 16) and status.st_ctime_ns <= int(left[16:], 16)
 
 

@@ -62,7 +62,7 @@ class MemoryIndex:
         """Make `crash` return an empty index."""
         self.distrusted = True
 
-    def lasted(self) -> None:
+    def mark_stable(self) -> None:
         """Do nothing, because reading memory cannot crash the process."""
 
     def close(self, *, clean: bool) -> None:

@@ -43,7 +43,11 @@ def count_range(
         tally.digest, rows.range_digest(range_id, old), rows.range_digest(range_id, new)
     )
     members = tally.members + (not new.empty) - (not old.empty)
-    _store(index, key, PartitionDigest(members, tally.size + new.held - old.held, digest))
+    _store(
+        index,
+        key,
+        PartitionDigest(members, tally.size + new.stored_count - old.stored_count, digest),
+    )
 
 
 def _tally(index: Index, key: bytes) -> PartitionDigest:

@@ -48,13 +48,13 @@ class RangeStats:
         if len(self._rows) > CACHED_MAX:
             self._rows.clear()
 
-    def known(self) -> list[bytes]:
+    def range_ids(self) -> list[bytes]:
         """Return the IDs of all ranges."""
         self.flush()
         entries = self._index.scan(rows.STATS_TABLE, rows.after_table(rows.STATS_TABLE))
         return [key[rows.PARTITIONED_BYTES :] for key, _ in entries]
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Drop the cache after the index has lost its uncommitted writes."""
         self._rows.clear()
         self._dirty.clear()

@@ -22,11 +22,13 @@ def apply_register(
     value = device.index.get(key)
     old = None if value is None else rows.unpack_register(value)
     if old is not None:
-        if old.ballot > head.ballot or (old.ballot == head.ballot and old.place == scanned.place):
+        if old.ballot > head.ballot or (
+            old.ballot == head.ballot and old.position == scanned.position
+        ):
             return
         if old.ballot == head.ballot and not body and scanned.header.body_bytes:
             return  # A damaged copy never replaces an intact one.
-        device.account_segment(old.place, -1)
+        device.account_segment(old.position, -1)
         if old.ballot < head.ballot:
             generation.replacing(old)
         if old.expires_s:
@@ -42,7 +44,7 @@ def apply_register(
         head.size,
         head.expires_s,
         head.digest,
-        scanned.place,
+        scanned.position,
         0 if damaged else head.summary_bytes,
         0 if damaged else head.meta_bytes,
         scanned.header.body_bytes - (0 if damaged else end),
@@ -53,7 +55,7 @@ def apply_register(
     device.index.put(key, rows.pack_register(row))
     if head.expires_s and head.flags & wire.LIVE:
         device.index.put(rows.expiry_key(head.expires_s, range_id, name), b"")
-    device.account_segment(scanned.place, 1)
+    device.account_segment(scanned.position, 1)
     device.count_register(range_id, name, old, row)
     if damaged:
         damage.queue_register_repair(range_id, name)

@@ -69,7 +69,7 @@ class RegisterRow(NamedTuple):
     size: int
     expires_s: int
     digest: bytes
-    place: LogPosition
+    position: LogPosition
     summary_bytes: int
     meta_bytes: int
     inline_bytes: int
@@ -90,13 +90,13 @@ class RegisterRow(NamedTuple):
     @property
     def body_offset(self) -> int:
         """The offset in the segment at which the summary, meta and inline data start."""
-        return self.place.offset + self.place.length - self.total_body_bytes
+        return self.position.offset + self.position.length - self.total_body_bytes
 
 
 class BlobRow(NamedTuple):
     """The index row of a blob piece: log position, sizes, policy and total blob size."""
 
-    place: LogPosition
+    position: LogPosition
     head_bytes: int
     body_bytes: int
     wall_us: int
@@ -108,7 +108,7 @@ class BlobRow(NamedTuple):
     @property
     def body_offset(self) -> int:
         """The offset in the segment at which the body starts."""
-        return self.place.offset + self.place.length - self.body_bytes
+        return self.position.offset + self.position.length - self.body_bytes
 
 
 class StatsRow(NamedTuple):
@@ -119,13 +119,13 @@ class StatsRow(NamedTuple):
     digest: bytes = bytes(16)
     top: bytes = ZERO
     stage: int = 0
-    held: int = 0  # Number of registers, including tombstones.
+    stored_count: int = 0  # Number of registers, including tombstones.
     floor: bytes = ZERO  # No ballot at or below this is promised or accepted.
 
     @property
     def empty(self) -> bool:
         """True if the range has no registers and no fence, like a range that was never used."""
-        return not (self.held or self.stage)
+        return not (self.stored_count or self.stage)
 
 
 class PartitionDigest(NamedTuple):
@@ -200,9 +200,9 @@ def pack_register(row: RegisterRow) -> bytes:
             row.size,
             row.expires_s,
             row.digest,
-            row.place.segment,
-            row.place.offset,
-            row.place.length,
+            row.position.segment,
+            row.position.offset,
+            row.position.length,
             len(row.name),
             row.summary_bytes,
             row.meta_bytes,
@@ -220,14 +220,14 @@ def with_sum(value: bytes) -> bytes:
     return value + xxhash.xxh3_64_digest(value)
 
 
-def sound(value: bytes) -> bool:
+def checksum_matches(value: bytes) -> bool:
     """Return True if a stored value matches its checksum."""
     return xxhash.xxh3_64_digest(value[:-ROW_SUM_BYTES]) == value[-ROW_SUM_BYTES:]
 
 
 def without_sum(value: bytes) -> bytes:
     """Verify and strip a value's checksum, raising Corrupt(BAD_ROW) on a mismatch."""
-    if not sound(value):
+    if not checksum_matches(value):
         raise Corrupt(BAD_ROW, "an index row failed verification")
     return value[:-ROW_SUM_BYTES]
 
@@ -298,9 +298,9 @@ def pack_blob(row: BlobRow) -> bytes:
     """Encode a blob row with its checksum."""
     return with_sum(
         _BLOB.pack(
-            row.place.segment,
-            row.place.offset,
-            row.place.length,
+            row.position.segment,
+            row.position.offset,
+            row.position.length,
             row.head_bytes,
             row.body_bytes,
             row.wall_us,

@@ -23,7 +23,7 @@ INDEX_ROWS = 2000  # Index rows scanned per event loop iteration.
 class IndexedRecord(NamedTuple):
     """The log position, kind and key of a record that the index points to."""
 
-    place: LogPosition
+    position: LogPosition
     kind: int
     key: bytes
 
@@ -47,7 +47,7 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
             step = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
             for key, value in step:
                 record = _indexed_record(key, value)
-                if record.place.segment == segment:
+                if record.position.segment == segment:
                     yield record
             if len(step) < INDEX_ROWS:
                 break
@@ -58,11 +58,11 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
 def _indexed_record(key: bytes, value: bytes) -> IndexedRecord:
     if key[:1] == rows.BLOB_TABLE:
         return IndexedRecord(
-            rows.unpack_blob(value).place, records.BLOB, key[rows.PARTITIONED_BYTES :]
+            rows.unpack_blob(value).position, records.BLOB, key[rows.PARTITIONED_BYTES :]
         )
     row = rows.unpack_register(value)
     range_id, name = key[1 : 1 + wire.RANGE_BYTES], key[1 + wire.RANGE_BYTES :]
-    return IndexedRecord(row.place, records.REGISTER, range_id + (row.name or name))
+    return IndexedRecord(row.position, records.REGISTER, range_id + (row.name or name))
 
 
 async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | None:
@@ -74,7 +74,7 @@ async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | 
     Raises:
         OSError: The disk has failed.
     """
-    position = indexed.place
+    position = indexed.position
     try:
         raw = await device.log.read(position.segment, position.offset, position.length)
         header = records.decode_header(raw[:HEADER_BYTES])
@@ -96,4 +96,4 @@ async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | 
 def mark(device: Device, indexed: IndexedRecord) -> None:
     """Mark an indexed record that is missing from the log as damaged."""
     header = records.RecordHeader(indexed.kind, len(indexed.key), 0, 0, 0, b"")
-    device.damage.record(Scanned(indexed.place, header, indexed.key, b"", intact=False))
+    device.damage.record(Scanned(indexed.position, header, indexed.key, b"", intact=False))

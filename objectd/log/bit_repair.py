@@ -20,7 +20,7 @@ TRIED_BYTES_MAX = 20 * 1024  # Limit for key plus head. A longer search would ta
 TRIED_BODY_BYTES_MAX = 8 * 1024
 
 
-def mended_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, bytes] | None:
+def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, bytes] | None:
     """Repair a single flipped bit in a record's header, key or head.
 
     `data` starts with the record. `total` is the length of the whole record, if known. Every record

@@ -32,7 +32,7 @@ _ENTRY = struct.Struct(
 )  # Offset, length of header + key + head, length of the body prefix that follows.
 IN_LOG = 0xFFFFFFFF  # The body must be read from the log.
 SUM_BYTES = 16
-WORTH_SHARE = 8  # A hint saves nothing unless it is this many times shorter than its segment.
+SIZE_RATIO_MIN = 8  # A hint saves nothing unless it is this many times shorter than its segment.
 BATCH_RECORDS = 256
 
 # A record, and the prefix of a register's body if the hint includes it.
@@ -86,9 +86,9 @@ class HintWriter:
         self.size = _HEADER.size + SUM_BYTES
 
     @property
-    def worth_it(self) -> bool:
+    def is_worthwhile(self) -> bool:
         """Whether the hint is small enough, relative to its segment, to be worth writing."""
-        return self.size * WORTH_SHARE <= self._log.segment_bytes(self._segment)
+        return self.size * SIZE_RATIO_MIN <= self._log.segment_bytes(self._segment)
 
     def step(self) -> int:
         """Add one batch of records to the hint.
@@ -102,12 +102,12 @@ class HintWriter:
         """
         passed = 0
         for scanned in itertools.islice(self._scan, BATCH_RECORDS):
-            position, header = scanned.place, scanned.header
+            position, header = scanned.position, scanned.header
             if not scanned.intact:
                 raise Corrupt("DamagedLog", "the segment is damaged and will be scanned directly")
             prefix_bytes = position.length - header.body_bytes
             prefix = self._log.read_record(position._replace(length=prefix_bytes))
-            front = self._front(scanned)
+            front = self._body_prefix(scanned)
             front_bytes = IN_LOG if front is None else len(front)
             entry = (_ENTRY.pack(position.offset, prefix_bytes, front_bytes), prefix, front or b"")
             self._parts.extend(entry)
@@ -116,7 +116,7 @@ class HintWriter:
             passed += position.length
         return passed
 
-    def _front(self, scanned: Scanned) -> bytes | None:
+    def _body_prefix(self, scanned: Scanned) -> bytes | None:
         """Return the prefix of a register's body that the index stores.
 
         Return None if the index stores none of it or the body is corrupt.
@@ -126,7 +126,7 @@ class HintWriter:
         head = records.decode_register_head(scanned.head)
         if head.meta_bytes > rows.META_IN_ROW_BYTES_MAX:
             return None
-        raw = self._log.read_record(scanned.place)
+        raw = self._log.read_record(scanned.position)
         body = raw[len(raw) - scanned.header.body_bytes :]
         if not records.body_matches(scanned.header, scanned.head, body):
             return None

@@ -16,7 +16,7 @@ from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
 from objectd.log.record import LogPosition
-from objectd.log.segment_scanner import read_beside
+from objectd.log.segment_scanner import read_sidecar
 
 PATH = "log/segments"
 
@@ -58,13 +58,13 @@ def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
     return True
 
 
-def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
+def missing_regions(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
     """Return the log regions that are missing, given the actual segment sizes.
 
     If the list itself is damaged, return a position in segment 0, which never exists.
     """
     try:
-        data = read_beside(disk, PATH)
+        data = read_sidecar(disk, PATH)
         if data is None:
             return []
         segment_list = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)

@@ -23,7 +23,7 @@ from core import limits
 from core.env import Disk, File
 from core.errors import Corrupt
 from objectd.log import record as records
-from objectd.log.bit_repair import mended_prefix
+from objectd.log.bit_repair import repair_prefix
 from objectd.log.record import HEADER_BYTES, LogPosition, RecordHeader, piece_bytes
 
 log = logging.getLogger("ringstack.objectd")
@@ -46,7 +46,7 @@ class Scanned(NamedTuple):
     correct even then. `flipped` means that at most one of their bits was wrong.
     """
 
-    place: LogPosition
+    position: LogPosition
     header: RecordHeader
     key: bytes
     head: bytes
@@ -100,7 +100,7 @@ class Readable:
         return bytes(length)
 
 
-def read_beside(disk: Disk, path: str) -> bytes | None:
+def read_sidecar(disk: Disk, path: str) -> bytes | None:
     """Read an auxiliary file stored next to the segments.
 
     Returns:
@@ -169,9 +169,9 @@ class Walk:
                 key, head = records.check_prefix(window[relative : relative + need], header)
                 met = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
             except Corrupt as error:
-                repaired = self._mended(offset)
+                repaired = self._repaired_record(offset)
                 if repaired is None:
-                    offset = self._behind(offset, error)
+                    offset = self._next_record_offset(offset, error)
                     continue
                 met = repaired
             header = met.header
@@ -202,14 +202,14 @@ class Walk:
         """
         if self._mark is None:
             return None if offset else 0
-        start = self._mark.place.offset + self._mark.place.length
+        start = self._mark.position.offset + self._mark.position.length
         for length in records.decode_lengths(self._mark.head):
             if start == offset:
                 return length
             start += length
         return 0 if start == offset and self._mark.head else None
 
-    def _mended(self, offset: int) -> Scanned | None:
+    def _repaired_record(self, offset: int) -> Scanned | None:
         """Return the record at `offset` if it can be repaired, otherwise None.
 
         Raises:
@@ -220,7 +220,7 @@ class Walk:
         if records.is_newer(data):
             raise Corrupt("NewerRelease", f"{where}: this device was written by a newer release")
         length = self._length_from_mark(offset) or None
-        repaired = mended_prefix(data, length)
+        repaired = repair_prefix(data, length)
         if repaired is None:
             return self._list_of_blobs(offset, length)
         if offset + repaired[0].total > self._file.size:
@@ -248,7 +248,7 @@ class Walk:
         head = self._file.read_now(offset + HEADER_BYTES, header.head_bytes)
         return Scanned(LogPosition(self._segment, offset, length), header, b"", head, False, True)
 
-    def _behind(self, offset: int, error: Corrupt) -> int:
+    def _next_record_offset(self, offset: int, error: Corrupt) -> int:
         """Return the offset of the record that follows a lost one.
 
         Raises:

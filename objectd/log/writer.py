@@ -75,7 +75,7 @@ class Log:
         self._open_group = True  # The last group may have no mark after it.
         self.failed: OSError | None = None
         self.on_failure: Callable[[], None] = lambda: None
-        self.answered: Callable[[int], None] = (
+        self.on_acknowledged: Callable[[int], None] = (
             # Called after a group's last `durable` callback, with the number of callbacks.
             _nothing
         )
@@ -161,7 +161,7 @@ class Log:
             if not file.append_now((self._mark([waiting], offset), *waiting.buffers)):
                 return False
         except OSError as error:
-            self._refuse(file, offset, [waiting], error)
+            self._roll_back_group(file, offset, [waiting], error)
             return True
         self._notify_durable([waiting], offset)
         return True
@@ -176,7 +176,7 @@ class Log:
             parts = [part for waiting in group for part in waiting.buffers]
             await file.append_synced([self._mark(group, offset), *parts])
         except OSError as error:
-            self._refuse(file, offset, group, error)
+            self._roll_back_group(file, offset, group, error)
             return
         self._notify_durable(group, offset)
 
@@ -190,14 +190,16 @@ class Log:
         for callback in answers:
             callback()
         if answers:
-            self.answered(len(answers))
+            self.on_acknowledged(len(answers))
         segment = self.active
         offset += records.mark_bytes(len(group))
         for waiting in group:
             waiting.done(LogPosition(segment, offset, waiting.length))
             offset += waiting.length
 
-    def _refuse(self, file: File, offset: int, group: list[_Waiting], error: OSError) -> None:
+    def _roll_back_group(
+        self, file: File, offset: int, group: list[_Waiting], error: OSError
+    ) -> None:
         """Roll back a failed group and report the error.
 
         After any error except a full disk, the device accepts no more writes. A failed sync is
@@ -416,12 +418,12 @@ class Log:
         )
         try:
             for met in walk.records(offset):
-                end = met.place.offset + met.place.length
+                end = met.position.offset + met.position.length
                 if met.header.kind == records.GROUP:
                     torn.clear()
                     group_end = end + sum(records.decode_lengths(met.head))
                 elif not met.intact and not met.flipped and not _was_fully_written(file, met):
-                    torn.append(met.place.offset)
+                    torn.append(met.position.offset)
         except Corrupt as error:
             if error.code != "DamagedLog" or file.size - end > ONE_GROUP_BYTES_MAX:
                 raise
@@ -464,7 +466,7 @@ def _was_fully_written(file: Readable, met: Scanned) -> bool:
     That is the case if one bit is wrong or no part is missing.
     """
     size = met.header.body_bytes
-    at = met.place.offset + met.place.length - size
+    at = met.position.offset + met.position.length - size
     body = file.read_now(at, size)
     return is_flipped_body(met.header, met.head, body) or not _has_gap(body)
 

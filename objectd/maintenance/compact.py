@@ -27,7 +27,7 @@ from core.ballot import ZERO
 from core.errors import Corrupt
 from core.limits import MIB
 from objectd import wire
-from objectd.device import INDEX_ROOM_BYTES, LOW_BYTES, Device
+from objectd.device import INDEX_FREE_BYTES_MIN, LOW_BYTES, Device
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW
 from objectd.index.segment_rows import mark, read_indexed_record, rows_of
@@ -45,7 +45,7 @@ CLOSE_RATIO_MAX = 7 / 8
 # On a nearly full disk, the active segment is always sealed at this size, because its live data
 # must fit in the remaining space.
 CLOSE_BYTES = 32 * MIB
-LITTLE_BYTES = 4 * MIB
+SMALL_BYTES = 4 * MIB
 SHARING = 4  # Number of devices that may copy into the same free space concurrently.
 CHECK_S = 30.0
 LOW_CHECK_S = 5.0  # Check interval on a nearly full disk.
@@ -55,8 +55,8 @@ BATCH_BYTES = 4 * MIB
 STAGE_BYTES = 4  # Size of the stage in a FENCE record.
 # Copied state records count as live for this long. Otherwise they would be copied endlessly.
 CARRIED_S = 3600.0
-SALVAGE_AGAIN_S = 300.0  # Salvage is retried earlier if repair has replaced a record.
-STAMPED_AT_ONCE = 10_000  # Blobs per TOUCH record.
+SALVAGE_RETRY_S = 300.0  # Salvage is retried earlier if repair has replaced a record.
+TOUCH_BATCH = 10_000  # Blobs per TOUCH record.
 
 
 class Candidate(NamedTuple):
@@ -96,7 +96,7 @@ def candidates(device: Device) -> list[Candidate]:
         for number in device.log.segments
         if number != device.log.active
         and not _stuck(device, number)
-        and number not in device.generation.kept_segments
+        and number not in device.generation.pinned_segments
     ]
 
 
@@ -138,7 +138,7 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
         if error.code == "DamagedLog":
             device.damage.broken_segments.add(segment)
         live = device.segment_live(segment)
-        device.damage.put_off[segment] = (live, _now_s() + SALVAGE_AGAIN_S)
+        device.damage.postponed[segment] = (live, _now_s() + SALVAGE_RETRY_S)
         log.error("%s: segment %d stays: %s", device.identity.name, segment, error.message)
         device.stuck_segments[segment] = device.segment_live(segment)
     return segment
@@ -151,8 +151,8 @@ def _copy_budget_bytes(device: Device) -> int:
     removed.
     """
     free_bytes = device.disk.free_bytes()
-    little = min(LITTLE_BYTES, free_bytes + device.aside_bytes) // SHARING
-    return max(little, (free_bytes - INDEX_ROOM_BYTES) // SHARING)
+    little = min(SMALL_BYTES, free_bytes + device.reserved_bytes) // SHARING
+    return max(little, (free_bytes - INDEX_FREE_BYTES_MIN) // SHARING)
 
 
 def _is_low(device: Device) -> bool:
@@ -188,7 +188,7 @@ async def compact_segment(device: Device, segment: int) -> None:
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        size = sum(scanned.place.length for scanned in live_records)
+        size = sum(scanned.position.length for scanned in live_records)
         copied += size
         await asyncio.sleep(size / RATE_BYTES_S)
     await _remove(device, segment)
@@ -197,7 +197,7 @@ async def compact_segment(device: Device, segment: int) -> None:
 
 def _broken(device: Device) -> int | None:
     """Return a segment with broken record boundaries that is due for salvage."""
-    if device.generation.kept_segments:
+    if device.generation.pinned_segments:
         return None  # A sweep needs the old records to stay in place.
     for number in sorted(device.damage.broken_segments):
         if number == device.log.active:
@@ -205,7 +205,7 @@ def _broken(device: Device) -> int | None:
         elif number not in device.log.segments:
             device.damage.broken_segments.discard(number)
         else:
-            live, until_s = device.damage.put_off.get(number, (-1, 0.0))
+            live, until_s = device.damage.postponed.get(number, (-1, 0.0))
             if live != device.segment_live(number) or until_s <= _now_s():
                 return number
     return None
@@ -232,12 +232,12 @@ async def salvage_segment(device: Device, segment: int) -> None:
             if read is None:
                 mark(device, indexed)
             elif needed(device, read.scanned):
-                await _written(partial(device.write_again, read.scanned, read.raw, read.body))
-                await asyncio.sleep(indexed.place.length / RATE_BYTES_S)
+                await _written(partial(device.rewrite, read.scanned, read.raw, read.body))
+                await asyncio.sleep(indexed.position.length / RATE_BYTES_S)
     await _write_state(device)
     for older in device.log.segments:
         if older < segment and older not in device.damage.broken_segments:
-            if device.segment_live(older) > device.disk.free_bytes() - INDEX_ROOM_BYTES:
+            if device.segment_live(older) > device.disk.free_bytes() - INDEX_FREE_BYTES_MIN:
                 raise Corrupt("NoRoom", "older segments have to be rewritten first")
             await compact_segment(device, older)
     if device.log.segments[0] < segment:
@@ -256,8 +256,8 @@ async def _write_state(device: Device) -> None:
     if device.generation.number:
         await _written(partial(device.generation.raise_to, device.generation.number))
     for stamp, blobs in _stamps(device).items():
-        for start in range(0, len(blobs), STAMPED_AT_ONCE):
-            ids = b"".join(blobs[start : start + STAMPED_AT_ONCE])
+        for start in range(0, len(blobs), TOUCH_BATCH):
+            ids = b"".join(blobs[start : start + TOUCH_BATCH])
             key = stamp.to_bytes(4, "big")
             await _written(partial(device.write, records.TOUCH, key, ids, ()))
     for range_id in device.ranges():
@@ -307,7 +307,7 @@ def _next_batch(scan: Iterator[Scanned]) -> list[Scanned]:
     size = 0
     for scanned in itertools.islice(scan, BATCH_RECORDS):
         batch.append(scanned)
-        size += scanned.place.length
+        size += scanned.position.length
         if size > BATCH_BYTES:
             break
     return batch
@@ -336,13 +336,13 @@ def needed(device: Device, scanned: Scanned) -> bool:
         records.DROP,
         records.DROP_PIECES,
     }:  # An older segment may still hold a copy, which must stay dropped.
-        limit = records.drop_limit(scanned.key) or scanned.place
-        return device.log.segments[0] < limit.segment or device.unseen(scanned.place)
+        limit = records.drop_limit(scanned.key) or scanned.position
+        return device.log.segments[0] < limit.segment or device.is_uncommitted(scanned.position)
     if kind == records.FLOOR:
         return device.stats(scanned.key).floor <= scanned.head
     if kind == records.FORGET:
-        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.place
-        return device.log.segments[0] < limit.segment or device.unseen(scanned.place)
+        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.position
+        return device.log.segments[0] < limit.segment or device.is_uncommitted(scanned.position)
     if kind == records.GENERATION:
         return device.generation.number <= int.from_bytes(scanned.head, "big")
     if kind == records.TOUCH:  # An older stamp is equivalent to no stamp.
@@ -357,7 +357,7 @@ async def _copy(device: Device, scanned: Scanned) -> None:
         Corrupt: The record is damaged.
         OSError: A disk operation failed.
     """
-    position = scanned.place
+    position = scanned.position
     try:
         raw = await device.log.read(position.segment, position.offset, position.length)
     except OSError as unread:
@@ -395,7 +395,7 @@ async def _copy(device: Device, scanned: Scanned) -> None:
     else:
         if kind == records.BLOB:
             scanned, raw = _stamped(device, scanned, raw, body)
-        device.write_again(scanned, raw, body, done.set_result)
+        device.rewrite(scanned, raw, body, done.set_result)
     error = await done
     if error is not None:
         raise error
@@ -431,7 +431,7 @@ async def upkeep(device: Device) -> None:
     """
     if device.log.failed is not None:
         return
-    device.aside_bytes = await device.env.offload(device.disk.set_aside)
+    device.reserved_bytes = await device.env.offload(device.disk.set_aside)
     while await compact_once(device) is not None:
         pass
     await hint_files.write_missing(device)

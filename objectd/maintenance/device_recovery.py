@@ -46,8 +46,8 @@ class DeviceMaintenance:
             loop.create_task(scrub.run()),
             loop.create_task(self._watch(device)),
         ]
-        if device.note is not None:
-            self._tasks[number].append(loop.create_task(device.note()))
+        if device.background_task is not None:
+            self._tasks[number].append(loop.create_task(device.background_task()))
 
     def leave(self, device: Device) -> None:
         """Release a device that has left the ring.

@@ -16,7 +16,7 @@ log = logging.getLogger("ringstack.objectd")
 RATE_BYTES_S = 64 * MIB
 # Pause as a multiple of the batch duration. Hints are not urgent, and small records cost more time
 # than their size suggests.
-RESTS = 9
+PAUSE_FACTOR = 9
 
 
 async def write_missing(device: Device) -> int:
@@ -43,9 +43,9 @@ async def _write(device: Device, segment: int) -> bool:
     try:
         began_s = loop.time()
         while passed := await device.env.offload(writer.step):
-            if not writer.worth_it:
+            if not writer.is_worthwhile:
                 return False
-            await asyncio.sleep(max(passed / RATE_BYTES_S, RESTS * (loop.time() - began_s)))
+            await asyncio.sleep(max(passed / RATE_BYTES_S, PAUSE_FACTOR * (loop.time() - began_s)))
             began_s = loop.time()
     except Corrupt as error:
         log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)

@@ -68,7 +68,7 @@ async def _dead_bodies(device: Device, segment: int) -> list[tuple[int, int]]:
     while batch := await device.env.offload(lambda: list(itertools.islice(scan, BATCH_RECORDS))):
         for scanned in batch:
             if device.points_to(scanned):
-                live += scanned.place.length
+                live += scanned.position.length
             elif (
                 scanned.header.kind == records.BLOB and scanned.header.body_bytes >= HOLE_BYTES_MIN
             ):
@@ -82,5 +82,5 @@ async def _dead_bodies(device: Device, segment: int) -> list[tuple[int, int]]:
 
 
 def _body_of(scanned: Scanned) -> tuple[int, int]:
-    position, size = scanned.place, scanned.header.body_bytes
+    position, size = scanned.position, scanned.header.body_bytes
     return position.offset + position.length - size, size

@@ -34,7 +34,7 @@ BUSY_SHARE = 0.25  # Share of the rate used while clients are busy.
 BUSY_CALLS_S = 25.0
 BATCH_BYTES = 1 * MIB
 BATCH_RECORDS = 64
-REST_S = 6 * 3600.0  # Time from the start of one round to the start of the next.
+ROUND_INTERVAL_S = 6 * 3600.0  # Time from the start of one round to the start of the next.
 SAVE_S = 20.0
 
 
@@ -61,7 +61,7 @@ class Scrub:
         self._rate = rate_bytes_s
         self._client_calls = client_calls
         self._position = _load(device)
-        self._begun = asyncio.Event()
+        self._start_requested = asyncio.Event()
         self._saved_s = 0.0
         self._busy = (0.0, 0)
         device.damage.begin_scrub = self.begin
@@ -72,12 +72,12 @@ class Scrub:
         """Start a round now, optionally at a new permanent rate. A round in progress continues."""
         if rate_bytes_s is not None:
             self._rate = rate_bytes_s
-        self._begun.set()
+        self._start_requested.set()
 
     async def run(self) -> None:
         """Run scrub rounds until the process exits or the device fails."""
         while True:
-            await self._rest()
+            await self._wait_for_next_round()
             if self._device.log.failed is not None:
                 return  # Nothing can be repaired on a failed device.
             try:
@@ -85,20 +85,20 @@ class Scrub:
             except OSError as error:
                 log.error("%s: scrub stopped: %s", self._device.identity.name, error)
 
-    async def _rest(self) -> None:
+    async def _wait_for_next_round(self) -> None:
         position = self._position
         if position.segment or position.offset:
             return  # A round is in progress.
         passed_s = (self._device.env.wall_us() - position.began_us) / 1e6
-        rest_s = REST_S - passed_s if 0 <= passed_s < REST_S else 0.0
+        rest_s = ROUND_INTERVAL_S - passed_s if 0 <= passed_s < ROUND_INTERVAL_S else 0.0
         if not position.began_us:
-            rest_s = REST_S * self._device.env.random()  # Stagger the devices of a node.
+            rest_s = ROUND_INTERVAL_S * self._device.env.random()  # Stagger the devices of a node.
         try:
             async with asyncio.timeout(max(1.0, rest_s)):
-                await self._begun.wait()
+                await self._start_requested.wait()
         except TimeoutError:
             pass
-        self._begun.clear()
+        self._start_requested.clear()
 
     async def round(self) -> int:
         """Scrub from the saved position and return the number of damaged items found.
@@ -107,7 +107,7 @@ class Scrub:
             OSError: The disk has failed.
         """
         device, position = self._device, self._position
-        damage_before = device.damage.found
+        damage_before = device.damage.detected_count
         if not position.segment:
             position.began_us = device.env.wall_us()
         for segment in device.log.segments:
@@ -121,7 +121,7 @@ class Scrub:
         position.rounds += 1
         device.damage.scrubbed, device.damage.scrub_rounds = 0.0, position.rounds
         await self._save()
-        return device.damage.found - damage_before
+        return device.damage.detected_count - damage_before
 
     async def _index(self) -> None:
         """Verify every index row, since responses and liveness decisions rely on them."""
@@ -135,7 +135,7 @@ class Scrub:
                 start = step[-1][0] + b"\0"
                 await self._pace(sum(len(value) for _, value in step))
         except Corrupt as error:
-            device.damage.found += 1
+            device.damage.detected_count += 1
             device.index_is_bad(error)
 
     # -- Scrubbing one segment --------------------------------------------------------------------
@@ -153,7 +153,7 @@ class Scrub:
                     return  # The segment was compacted meanwhile.
                 log.error("%s: %s", device.identity.name, error.message)
             except OSError as error:
-                self._judge(error)
+                self._raise_if_disk_failed(error)
             device.damage.broken_segments.add(segment)
             behind = await self._beyond(segment, position.offset)
             if behind is None:
@@ -167,12 +167,12 @@ class Scrub:
             batch, error = await device.env.offload(lambda: _next_batch(scan))
             size = 0
             for met in batch:
-                if met.place.offset != position.offset:
-                    await self._between(met.place.segment, position.offset, met.place.offset)
+                if met.position.offset != position.offset:
+                    await self._between(met.position.segment, position.offset, met.position.offset)
                 if not met.intact:
                     device.damage.record(met)
-                size += met.place.length
-                position.offset = met.place.offset + met.place.length
+                size += met.position.length
+                position.offset = met.position.offset + met.position.length
             await self._pace(size)
             if error is not None:
                 raise error
@@ -183,7 +183,7 @@ class Scrub:
         """Mark a damaged blob that the scan skipped between `start` and `end`."""
         async with contextlib.aclosing(rows_of(self._device, segment)) as indexed_records:
             async for indexed in indexed_records:
-                if start <= indexed.place.offset < end:
+                if start <= indexed.position.offset < end:
                     await self._verify(indexed)
 
     async def _beyond(self, segment: int, start: int) -> int | None:
@@ -194,24 +194,24 @@ class Scrub:
         behind = [
             candidate
             async for candidate in rows_of(self._device, segment)
-            if candidate.place.offset >= start
+            if candidate.position.offset >= start
         ]
         for indexed in sorted(behind):
-            if await self._verify(indexed) and indexed.place.offset > start:
-                return indexed.place.offset
+            if await self._verify(indexed) and indexed.position.offset > start:
+                return indexed.position.offset
         return None
 
     async def _verify(self, indexed: IndexedRecord) -> bool:
         """Read one record and mark it if it is bad. Raise OSError if the disk has failed."""
         read = await read_indexed_record(self._device, indexed)
-        await self._pace(indexed.place.length)
+        await self._pace(indexed.position.length)
         if read is None:
             mark(self._device, indexed)
         return read is not None
 
     # -- Pacing and position ----------------------------------------------------------------------
 
-    def _judge(self, error: OSError) -> None:
+    def _raise_if_disk_failed(self, error: OSError) -> None:
         """Re-raise a read error if the whole disk has failed.
 
         An unreadable sector counts only as damage.
@@ -268,7 +268,7 @@ def _next_batch(scan: Iterator[Scanned]) -> tuple[list[Scanned], Exception | Non
     try:
         for met in itertools.islice(scan, BATCH_RECORDS):
             batch.append(met)
-            size += met.place.length
+            size += met.position.length
             if size > BATCH_BYTES:
                 break
     except (Corrupt, OSError) as error:

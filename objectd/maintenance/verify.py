@@ -20,8 +20,8 @@ from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 
-Found = tuple[str, str]
-SHOWN_MAX = 20
+Problem = tuple[str, str]
+REPORTED_MAX = 20
 UNCOMPARED = (
     b"Mposition",
     b"Mceiling",
@@ -30,7 +30,7 @@ UNCOMPARED = (
 )  # These rows depend on when the index was written.
 
 
-def verify_device(device: Device, *, deep: bool) -> Iterator[Found]:
+def verify_device(device: Device, *, deep: bool) -> Iterator[Problem]:
     """Yield every inconsistency found on a device."""
     device.flush_stats()
     yield from _segments(device)
@@ -47,7 +47,7 @@ def verify_device(device: Device, *, deep: bool) -> Iterator[Found]:
             )
 
 
-def _segments(device: Device) -> Iterator[Found]:
+def _segments(device: Device) -> Iterator[Problem]:
     """Scan each segment from its start and check that the records are contiguous."""
     for number in device.log.segments:
         try:
@@ -69,12 +69,12 @@ def _prefix(device: Device, position: LogPosition, body_bytes: int) -> tuple[byt
     return records.check_prefix(raw, records.decode_header(raw))
 
 
-def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Found]:
+def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Problem]:
     counted: dict[bytes, StatsRow] = defaultdict(StatsRow)
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
         range_id, name = key[1:17], row.name or key[17:]
-        live_bytes[row.place.segment] += row.place.length
+        live_bytes[row.position.segment] += row.position.length
         digest = rows.register_digest(name, row.ballot, damaged=row.damaged)
         totals = counted[range_id]
         has_bytes = bool(row.flags & (wire.LIVE | wire.HIDDEN))
@@ -82,7 +82,7 @@ def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Found]:
             live_count=totals.live_count + bool(row.flags & wire.LIVE),
             size_bytes=(totals.size_bytes + has_bytes * row.size) % rows.SIZES,
             digest=rows.fold(totals.digest, digest),
-            held=totals.held + 1,
+            stored_count=totals.stored_count + 1,
         )
         problem = "its body is lost" if row.damaged else _register_problem(device, key, row)
         if problem:
@@ -93,9 +93,9 @@ def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Found]:
 def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     """Describe the problem with a row's record, or return "" if there is none."""
     try:
-        logged, packed = _prefix(device, row.place, row.total_body_bytes)
+        logged, packed = _prefix(device, row.position, row.total_body_bytes)
         head = records.decode_register_head(packed)
-        where = LogPosition(row.place.segment, row.body_offset, row.total_body_bytes)
+        where = LogPosition(row.position.segment, row.body_offset, row.total_body_bytes)
         body = device.log.read_record(where)
     except (Corrupt, OSError) as error:
         return str(error)
@@ -106,37 +106,37 @@ def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     )
 
 
-def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Found]:
-    total = sum(range_stats.held for range_stats in counted.values())
+def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Problem]:
+    total = sum(range_stats.stored_count for range_stats in counted.values())
     if device.register_count != total:
         yield "count", f"{device.register_count} registers recorded, {total} counted"
     ranges: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     for range_id in {*counted, *device.ranges()}:
         recorded, actual = device.stats(range_id), counted[range_id]
-        if (recorded.live_count, recorded.size_bytes, recorded.digest, recorded.held) != (
+        if (recorded.live_count, recorded.size_bytes, recorded.digest, recorded.stored_count) != (
             actual.live_count,
             actual.size_bytes,
             actual.digest,
-            actual.held,
+            actual.stored_count,
         ):
             yield "count", f"statistics of range {range_id.hex()} do not match the counted values"
         where = rows.range_tally_key(device.partition_of(range_id))
         tally = ranges[where]
         digest = rows.fold(tally.digest, rows.range_digest(range_id, recorded))
         ranges[where] = PartitionDigest(
-            tally.members + (not recorded.empty), tally.size + recorded.held, digest
+            tally.members + (not recorded.empty), tally.size + recorded.stored_count, digest
         )
     yield from _tallies(device, rows.RANGE_TALLY_TABLE, ranges)
 
 
-def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterator[Found]:
+def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterator[Problem]:
     counted: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     total = 0
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         row = rows.unpack_blob(value)
         piece = key[rows.PARTITIONED_BYTES :]
         total += 1
-        live_bytes[row.place.segment] += row.place.length
+        live_bytes[row.position.segment] += row.position.length
         if not row.bad:
             where = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
             tally = counted[where]
@@ -154,12 +154,12 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
     if row.bad:
         return "it is marked as corrupt"
     try:
-        logged, packed = _prefix(device, row.place, row.body_bytes)
+        logged, packed = _prefix(device, row.position, row.body_bytes)
         if logged != piece:
             return "its row points at another record"
         if deep:
-            raw = device.log.read_record(row.place)
-            body = raw[row.place.length - row.body_bytes :]
+            raw = device.log.read_record(row.position)
+            body = raw[row.position.length - row.body_bytes :]
             if not records.body_matches(records.decode_header(raw), packed, body):
                 return "its data failed verification"
     except (Corrupt, OSError) as error:
@@ -169,7 +169,7 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
 
 def _tallies(
     device: Device, table: bytes, counted: dict[bytes, PartitionDigest]
-) -> Iterator[Found]:
+) -> Iterator[Problem]:
     tally_rows = device.index.scan(table, rows.after_table(table))
     recorded = {key: rows.unpack_tally(value) for key, value in tally_rows}
     for key in recorded.keys() | counted.keys():
@@ -180,7 +180,7 @@ def _tallies(
             yield "count", f"partition table {key.hex()} does not match the counted values"
 
 
-def _expiries(device: Device) -> Iterator[Found]:
+def _expiries(device: Device) -> Iterator[Problem]:
     recorded = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
     expected = set()
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
@@ -219,7 +219,7 @@ def _entries(index: Index, generation: int) -> Iterator[tuple[bytes, bytes]]:
             yield key, rows.pack_blob(row._replace(stamp=stamp))
         elif key[:1] == rows.STATS_TABLE:
             stats = rows.unpack_stats(value)
-            top = stats.top if stats.held else ZERO
+            top = stats.top if stats.stored_count else ZERO
             yield key, rows.pack_stats(stats._replace(top=max(top, stats.floor)))
         elif key[:1] != rows.SEGMENT_TABLE or rows.unpack_number(value):
             yield key, value

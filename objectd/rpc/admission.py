@@ -13,10 +13,10 @@ CHANGED_RECORD_BYTES = 4096
 CHANGE_RESERVE_BYTES = 4 * MIB  # Space that small updates must leave free for deletions.
 
 # Operations that do not require the index to contain every accepted record.
-_BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_STRETCHES, wire.PLACE_BLOB})
+_BLOB_READS = frozenset({wire.GET_BLOB, wire.GET_BYTE_RANGES, wire.LOCATE_BLOB})
 
 # Operations by which a device takes part in a decision.
-_VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.NAMING})
+_VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.REFERENCES})
 
 
 def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:
@@ -35,16 +35,16 @@ def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> i
     return FULL_RESERVE_BYTES if size > SMALL_RECORD_BYTES else FULL_RESERVE_BYTES // 2
 
 
-def cannot_answer(device: Device, call: Frame) -> bool:
+def may_lack_state(device: Device, call: Frame) -> bool:
     """Return True if the reply would depend on state the device may have lost."""
-    if device.behind:
+    if device.index_incomplete:
         return call.operation not in _BLOB_READS
     if not device.state.doubt:
         return False
-    return call.operation in _VOTES or _is_counted(call)
+    return call.operation in _VOTES or _is_vote(call)
 
 
-def _is_counted(call: Frame) -> bool:
+def _is_vote(call: Frame) -> bool:
     """Return True if a read counts as a replica's vote.
 
     Calls that only compare replicas use ANY_CONFIG and do not count.
@@ -62,9 +62,9 @@ def _is_counted(call: Frame) -> bool:
     return False
 
 
-def harmless(message: wire.Accept, floor: bytes) -> bool:
+def allowed_below_floor(message: wire.Accept, floor: bytes) -> bool:
     """Return True if a record may be stored at or below a floor.
 
     It must be chosen, and be either a tombstone or held by a majority since the floor was raised.
     """
-    return message.chosen and (bool(message.flags & wire.GONE) or message.floor >= floor)
+    return message.chosen and (bool(message.flags & wire.TOMBSTONE) or message.floor >= floor)

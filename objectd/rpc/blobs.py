@@ -25,12 +25,12 @@ from objectd.device import Device
 from objectd.index.interface import BAD_ROW
 from objectd.index.rows import BlobRow
 from objectd.log import record as records
-from objectd.rpc.shared_memory import LentMemory
+from objectd.rpc.shared_memory import SharedMemoryCache
 
 log = logging.getLogger("ringstack.objectd")
 
 LARGE_READ_BYTES = 256 * 1024  # Larger reads never block the event loop, even if cached.
-STRETCHES_AT_ONCE = 16  # Byte ranges read before yielding to other tasks.
+BYTE_RANGES_PER_YIELD = 16  # Byte ranges read before yielding to other tasks.
 
 Spawn = Callable[[Coroutine[Any, Any, None]], None]
 
@@ -42,14 +42,14 @@ class BlobCalls:
     """
 
     def __init__(self, env: Env, spawn: Spawn, epoch: Callable[[], int]) -> None:
-        self._lent = LentMemory(env)
+        self._shared_memory = SharedMemoryCache(env)
         self._spawn = spawn
         self._epoch = epoch
         self.operations = {
             wire.PUT_BLOB: self._put_blob,
             wire.GET_BLOB: self._get_blob,
-            wire.GET_STRETCHES: self._get_stretches,
-            wire.PLACE_BLOB: self._locate_blob,
+            wire.GET_BYTE_RANGES: self._get_byte_ranges,
+            wire.LOCATE_BLOB: self._locate_blob,
             wire.DROP_BLOBS: self._drop_blobs,
             wire.DROP_PIECES: self._drop_pieces,
         }
@@ -58,9 +58,9 @@ class BlobCalls:
         message = wire.decode_put_blob(call.head)
         body: Buffer | None = call.body
         if message.memory:
-            body = self._lent.body(connection, message.memory, message.total)
+            body = self._shared_memory.body(connection, message.memory, message.total)
         if body is None:
-            connection.reply(call, wire.UNSEEN)
+            connection.reply(call, wire.NO_SHARED_MEMORY)
             return
         if not sums_match(body, message.sums):
             connection.reply(call, wire.CORRUPT)
@@ -138,7 +138,7 @@ class BlobCalls:
             row.body_bytes, blob_head.sums, message.start, message.start + message.length
         )
         data = await self._bytes(
-            device, row.place.segment, row.body_offset + start, max(0, end - start)
+            device, row.position.segment, row.body_offset + start, max(0, end - start)
         )
         if not sums_match(data, sums):
             raise Corrupt("BadSums", "a blob failed verification")
@@ -151,7 +151,7 @@ class BlobCalls:
         self, device: Device, blob: bytes, fragment: int, row: BlobRow
     ) -> records.BlobHead:
         """Read a fragment's record head. Raise Corrupt if it belongs to another blob."""
-        segment, offset, _ = row.place
+        segment, offset, _ = row.position
         prefix = await self._bytes(device, segment, offset, row.body_offset - offset)
         key, head = records.check_prefix(prefix, records.decode_header(prefix))
         if key != blob + bytes((fragment,)):
@@ -159,7 +159,7 @@ class BlobCalls:
         return records.decode_blob_head(head)
 
     def _locate_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = wire.decode_place_blob(call.head)
+        message = wire.decode_locate_blob(call.head)
         self._begin(
             device, connection, call, self._send_location(device, connection, call, message)
         )
@@ -172,7 +172,7 @@ class BlobCalls:
         Reply ABSENT if there is no such location or it is unreliable.
         """
         row = device.blob(message.blob, message.fragment)
-        path = "" if row is None else device.log.shared_path(row.place.segment)
+        path = "" if row is None else device.log.shared_path(row.position.segment)
         if row is None or not path:
             connection.reply(call, wire.ABSENT)
             return
@@ -185,16 +185,16 @@ class BlobCalls:
         location = wire.BlobLocation(path, row.body_offset, row.body_bytes, head.sums)
         connection.reply(call, wire.OK, wire.encode(location))
 
-    def _get_stretches(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        byte_ranges = wire.decode_get_stretches(call.head).wanted
+    def _get_byte_ranges(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        byte_ranges = wire.decode_get_byte_ranges(call.head).byte_ranges
         if sum(length for _, _, _, length in byte_ranges) > FRAME_BYTES_MAX:
             connection.reply(call, wire.BAD)
             return
         self._begin(
-            device, connection, call, self._send_stretches(device, connection, call, byte_ranges)
+            device, connection, call, self._send_byte_ranges(device, connection, call, byte_ranges)
         )
 
-    async def _send_stretches(
+    async def _send_byte_ranges(
         self,
         device: Device,
         connection: ServerConnection,
@@ -218,7 +218,7 @@ class BlobCalls:
                     head, data = await self._read_blob(device, message, row)
                     part = bytes(data[start - head.start : start - head.start + length])
             parts.append(part)
-            if number % STRETCHES_AT_ONCE == 0:
+            if number % BYTE_RANGES_PER_YIELD == 0:
                 await asyncio.sleep(0)
         sums = [wire.digest_of(part) if part else b"" for part in parts]
         connection.reply(call, wire.OK, wire.encode(sums), b"".join(parts))
@@ -228,7 +228,7 @@ class BlobCalls:
         """Prefetch the head and the requested blocks of a blob."""
         if row is None:
             return
-        segment, offset, _ = row.place
+        segment, offset, _ = row.position
         low = start - start % SUM_BLOCK_BYTES
         high = -(-(start + length) // SUM_BLOCK_BYTES) * SUM_BLOCK_BYTES
         with contextlib.suppress(OSError, Corrupt):  # The following read reports any error.

@@ -37,7 +37,7 @@ def range_partitions(device: Device, connection: ServerConnection, call: Frame) 
     start = rows.RANGE_TALLY_TABLE + message.after + (b"\0" if message.after else b"")
     index_rows = device.index.scan(start, rows.after_table(rows.RANGE_TALLY_TABLE))
     tallies = [
-        maintenance_wire.RangesOfRow(int.from_bytes(key[1:], "big"), *rows.unpack_tally(value))
+        maintenance_wire.RangeTallyRow(int.from_bytes(key[1:], "big"), *rows.unpack_tally(value))
         for key, value in itertools.islice(index_rows, message.limit)
     ]
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
@@ -88,7 +88,7 @@ def have(device: Device, connection: ServerConnection, call: Frame) -> None:
 def damages(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle DAMAGES: list damaged items that have not been replaced."""
     message = maintenance_wire.decode_damages_call(call.head)
-    connection.reply(call, wire.OK, b"", wire.encode(device.damage.told(message.limit)))
+    connection.reply(call, wire.OK, b"", wire.encode(device.damage.report(message.limit)))
 
 
 def scrub(device: Device, connection: ServerConnection, call: Frame) -> None:

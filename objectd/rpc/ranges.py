@@ -43,7 +43,9 @@ class RangeCalls:
         if page is not None:
             _reply_page(connection, call, message, page)
             return
-        pager = Pager(msgspec.structs.replace(message, known=b""), device=device.identity.device)
+        pager = Pager(
+            msgspec.structs.replace(message, cached_digest=b""), device=device.identity.device
+        )
         version = _version(device, message)
         page = pager.step(device.index)
         if page is None:
@@ -89,7 +91,11 @@ class RangeCalls:
             return page
         bare = msgspec.structs.replace(message, digest_only=True)
         page = self._pages.get(_page_key(device, bare), version)
-        if page is None or message.digest_only or message.known == wire.digest_of_page(page):
+        if (
+            page is None
+            or message.digest_only
+            or message.cached_digest == wire.digest_of_page(page)
+        ):
             return page
         return None
 
@@ -110,7 +116,7 @@ class RangeCalls:
                     row.digest,
                     row.top,
                     row.stage,
-                    row.held,
+                    row.stored_count,
                     row.floor,
                 )
             )
@@ -141,7 +147,7 @@ def _version(device: Device, message: wire.ListCall) -> tuple[bytes, bytes]:
 
 
 def _page_key(device: Device, message: wire.ListCall) -> bytes:
-    page_request = msgspec.structs.replace(message, known=b"")
+    page_request = msgspec.structs.replace(message, cached_digest=b"")
     return device.identity.device.to_bytes(4, "big") + wire.encode(page_request)
 
 
@@ -149,6 +155,6 @@ def _reply_page(
     connection: ServerConnection, call: Frame, message: wire.ListCall, page: bytes
 ) -> None:
     """Send a page, omitting its rows if the caller needs only the digest."""
-    if message.digest_only or message.known == wire.digest_of_page(page):
+    if message.digest_only or message.cached_digest == wire.digest_of_page(page):
         page = wire.without_rows(page)
     connection.reply(call, wire.OK, b"", page)

@@ -41,7 +41,11 @@ class ReclaimCalls:
         if self._misplaced(connection, call, message.range_id, message.config):
             return
         local_floor = device.stats(message.range_id).floor
-        if message.known and not is_reached(message.known, local_floor) and not device.state.doubt:
+        if (
+            message.common_floor
+            and not is_reached(message.common_floor, local_floor)
+            and not device.state.doubt
+        ):
             log.error(
                 "%s is an older copy: its tombstone floor is behind a previously recorded value",
                 device.identity.name,
@@ -50,7 +54,7 @@ class ReclaimCalls:
             try:
                 device.begin_doubt()
             except OSError as error:  # The device cannot even persist its doubt.
-                device.behind = True
+                device.index_incomplete = True
                 mark_failed(device, error)
             return
         if local_floor >= message.floor:

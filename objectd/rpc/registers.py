@@ -20,7 +20,7 @@ from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.log import record as records
 from objectd.rpc.admission import (
-    harmless,
+    allowed_below_floor,
     reserve_bytes,
 )
 from objectd.rpc.blobs import Spawn, status_of
@@ -35,7 +35,7 @@ from objectd.rpc.ring import RingCalls, Slot
 log = logging.getLogger("ringstack.objectd")
 
 # Flags that a record may have on the wire.
-FLAGS = wire.LIVE | wire.GONE | wire.NAMES | wire.HIDDEN
+FLAGS = wire.LIVE | wire.TOMBSTONE | wire.HAS_BLOBS | wire.HIDDEN
 
 
 class RegisterCalls:
@@ -173,7 +173,7 @@ class RegisterCalls:
         def on_written(error: OSError | None) -> None:
             retry() if error is None else failed()
 
-        if message.generation > device.generation.coming:
+        if message.generation > device.generation.effective:
             device.generation.raise_to(message.generation, on_written)
             return False
         stage = stage_of(message.ballot)
@@ -258,7 +258,7 @@ class RegisterCalls:
         else:
             blocking = device.acceptor.accept_blocker(key, message.ballot, stored_ballot)
         floor = device.reclaim.floor(message.range_id)
-        if blocking is None and message.ballot <= floor and not harmless(message, floor):
+        if blocking is None and message.ballot <= floor and not allowed_below_floor(message, floor):
             blocking = floor
         if blocking is not None:
             connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
@@ -355,7 +355,9 @@ class RegisterCalls:
     ) -> None:
         """Reply with a body from the log, immediately if it is cached."""
         try:
-            data = device.log.read_cached(row.place.segment, row.body_offset, row.total_body_bytes)
+            data = device.log.read_cached(
+                row.position.segment, row.body_offset, row.total_body_bytes
+            )
         except (OSError, Corrupt):
             data = None
         if data is not None:
@@ -374,7 +376,9 @@ class RegisterCalls:
         fence: RangeFence,
     ) -> None:
         try:
-            data = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
+            data = await device.log.read(
+                row.position.segment, row.body_offset, row.total_body_bytes
+            )
         except (OSError, Corrupt) as error:
             log.error("a register cannot be read from %s: %s", device.identity.name, error)
             connection.reply(call, wire.FAILED)

@@ -26,9 +26,9 @@ from ring.file import decode_epoch, encode_epoch
 
 log = logging.getLogger("ringstack.objectd")
 
-FORGOTTEN_AT_ONCE = 500
-ANSWER_S = 20.0  # A device that takes longer for one write counts as failed.
-ADMIT_AGAIN_S = 5.0
+PURGE_BATCH = 500
+WRITE_TIMEOUT_S = 20.0  # A device that takes longer for one write counts as failed.
+ADMIT_RETRY_S = 5.0
 
 Slot = tuple[int, bytes]
 
@@ -58,12 +58,12 @@ class RingCalls:
         self._devices = devices
         self._writing = writing
         self._spawn = spawn
-        self._settling: dict[Slot, Awaited] = {}
+        self._draining: dict[Slot, Awaited] = {}
         self._learning = asyncio.Lock()
         self.placement = placement
         frames.epoch = placement.epoch.number
-        self.whole = {wire.RING: self._send_ring, wire.TELL_RING: self._told}
-        self.operations = {wire.FORGET_RANGES: self._forget_ranges}
+        self.process_operations = {wire.RING: self._send_ring, wire.PUSH_RING: self._push_ring}
+        self.operations = {wire.DROP_RANGES: self._drop_ranges}
 
     # -- Epoch changes ----------------------------------------------------------------------------
 
@@ -86,11 +86,11 @@ class RingCalls:
             self._devices[device.identity.device] = device
         elif device.state.epoch > epoch.number or _joined_by(device, epoch):
             self._spawn(self._admit(device))
-        elif self._follows_at_once(device, epoch):
+        elif self._try_follow(device, epoch):
             self._devices[device.identity.device] = device
 
     @staticmethod
-    def _follows_at_once(device: Device, epoch: Epoch) -> bool:
+    def _try_follow(device: Device, epoch: Epoch) -> bool:
         try:
             device.follow(epoch)
         except OSError as error:
@@ -104,7 +104,7 @@ class RingCalls:
         while device.log.failed is None:
             try:
                 if device.state.epoch > self.placement.epoch.number:
-                    await self._take_ring(device)
+                    await self._install_stored_ring(device)
                 async with self._learning:
                     if device.state.epoch <= self.placement.epoch.number:
                         if await self._follow(device, self.placement.epoch):
@@ -114,9 +114,9 @@ class RingCalls:
                 if not logged:
                     log.error("%s is not served yet: %s", device.identity.name, error)
                 logged = True
-            await asyncio.sleep(ADMIT_AGAIN_S)
+            await asyncio.sleep(ADMIT_RETRY_S)
 
-    async def _take_ring(self, device: Device) -> None:
+    async def _install_stored_ring(self, device: Device) -> None:
         """Install the ring stored on a device. Raise OSError, Corrupt or Conflict on failure."""
         ring = followed_ring(device.disk, device.identity.name)
         if ring is None or ring.number < device.state.epoch:
@@ -134,7 +134,7 @@ class RingCalls:
         try:
             for partition in _joined_by(device, epoch):
                 await purge_partition(device, partition)
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await device.env.offload(lambda: device.follow(epoch))
         except OSError as error:  # This includes TimeoutError.
             mark_failed(device, error)
@@ -164,26 +164,26 @@ class RingCalls:
                 if not good:
                     self._devices.pop(number, None)
             self.placement.install(epoch)
-            self._settle()
+            self._start_drain()
 
-    def _settle(self) -> None:
+    def _start_drain(self) -> None:
         """Start waiting for the in-flight writes of all served devices."""
         loop = asyncio.get_running_loop()
-        until_s = loop.time() + ANSWER_S
+        until_s = loop.time() + WRITE_TIMEOUT_S
         for slot in self._writing():
             device = self._devices.get(slot[0])
             if device is not None:
-                self._settling.setdefault(slot, Awaited(device, until_s))
-        if self._settling:
-            loop.call_at(until_s, self._leave_behind, until_s)
+                self._draining.setdefault(slot, Awaited(device, until_s))
+        if self._draining:
+            loop.call_at(until_s, self._fail_overdue_devices, until_s)
         self.written(None)
 
-    def _leave_behind(self, now_s: float) -> None:
+    def _fail_overdue_devices(self, now_s: float) -> None:
         """Fail devices whose writes from before a ring change have missed the deadline."""
-        for slot, (device, until_s) in list(self._settling.items()):
+        for slot, (device, until_s) in list(self._draining.items()):
             if until_s > now_s:
                 continue
-            del self._settling[slot]
+            del self._draining[slot]
             if self._devices.get(slot[0]) is device:
                 del self._devices[slot[0]]
                 mark_failed(device, TimeoutError("a write did not complete before the deadline"))
@@ -192,8 +192,8 @@ class RingCalls:
     def written(self, slot: Slot | None) -> None:
         """Record that an accept is durable or has failed."""
         if slot is not None:
-            self._settling.pop(slot, None)
-        if not self._settling:
+            self._draining.pop(slot, None)
+        if not self._draining:
             self._frames.epoch = self.placement.epoch.number
 
     def misplaced(self, connection: ReplySink, call: Frame, range_id: bytes, config: int) -> bool:
@@ -212,7 +212,7 @@ class RingCalls:
         newer = epoch.number > wire.decode_ring_call(call.head).newer_than
         connection.reply(call, wire.OK, b"", encode_epoch(epoch) if newer else b"")
 
-    def _told(self, connection: ServerConnection, call: Frame) -> None:
+    def _push_ring(self, connection: ServerConnection, call: Frame) -> None:
         self._spawn(self._learn(connection, call))
 
     async def _learn(self, connection: ServerConnection, call: Frame) -> None:
@@ -229,18 +229,18 @@ class RingCalls:
 
     # -- Ranges that have moved away --------------------------------------------------------------
 
-    def _forget_ranges(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        """Handle FORGET_RANGES, after verifying that the device is not a replica."""
-        message = maintenance_wire.decode_forget_ranges(call.head)
+    def _drop_ranges(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        """Handle DROP_RANGES, after verifying that the device is not a replica."""
+        message = maintenance_wire.decode_drop_ranges(call.head)
         epoch = self.placement.epoch
         if not message.partition < epoch.part_count:
             connection.reply(call, wire.BAD)
         elif epoch.number < message.epoch or is_member(epoch, device, message.partition):
             connection.reply(call, wire.NEW_RING)
         else:
-            self._spawn(self._forget(device, connection, call, message.partition))
+            self._spawn(self._purge_and_reply(device, connection, call, message.partition))
 
-    async def _forget(
+    async def _purge_and_reply(
         self, device: Device, connection: ServerConnection, call: Frame, partition: int
     ) -> None:
         try:
@@ -299,7 +299,7 @@ def joined(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
     Later epochs in which nothing moves may have followed that change.
     """
     sources = epoch.sources.get(epoch.index_replicas)
-    if sources is None or epoch.turned_back:
+    if sources is None or epoch.aborted:
         return []
     width = epoch.index_replicas
     settled = not epoch.joint  # A change settles one epoch after it began.
@@ -327,14 +327,14 @@ async def purge_partition(device: Device, partition: int) -> None:
             names = []
             for key, value in device.index.scan(base, base + b"\xff" * 24):
                 names.append((rows.peek_name(value) or key[len(base) :], rows.peek_ballot(value)))
-                if len(names) == FORGOTTEN_AT_ONCE:
+                if len(names) == PURGE_BATCH:
                     break
             if not names:
                 break
-            await _forget_names(device, range_id, names)
+            await _purge_names(device, range_id, names)
 
 
-async def _forget_names(device: Device, range_id: bytes, names: list[tuple[bytes, bytes]]) -> None:
+async def _purge_names(device: Device, range_id: bytes, names: list[tuple[bytes, bytes]]) -> None:
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def written(error: OSError | None) -> None:
@@ -346,5 +346,5 @@ async def _forget_names(device: Device, range_id: bytes, names: list[tuple[bytes
             future.set_exception(error)
 
     device.reclaim.write_forget(range_id, names, written)
-    async with asyncio.timeout(ANSWER_S):
+    async with asyncio.timeout(WRITE_TIMEOUT_S):
         await future

@@ -25,7 +25,7 @@ from objectd.index.interface import BAD_ROW
 from objectd.placement import Placement
 from objectd.rpc import inventory
 from objectd.rpc.admission import (
-    cannot_answer,
+    may_lack_state,
 )
 from objectd.rpc.blobs import BlobCalls, status_of
 from objectd.rpc.ranges import RangeCalls
@@ -71,19 +71,19 @@ class ObjectServer:
             **SweepCalls(self._spawn).operations,
             **BlobCalls(env, self._spawn, lambda: self.frames.epoch).operations,
         }
-        self._whole: dict[int, Callable[[ServerConnection, Frame], None]] = {
+        self._process_operations: dict[int, Callable[[ServerConnection, Frame], None]] = {
             wire.STATUS: self._status_all,
-            **self.ring.whole,
+            **self.ring.process_operations,
         }
         for device in devices.values():
             self.serve(device)
 
     def serve(self, device: Device) -> None:
         """Start serving a device, as soon as it has caught up with the current ring."""
-        device.log.answered = self._answered
+        device.log.on_acknowledged = self._flush_replies
         self.ring.admit(device)
 
-    def _answered(self, count: int) -> None:
+    def _flush_replies(self, count: int) -> None:
         """Flush the replies for durable records before doing their follow-up work."""
         self.frames.flush()
         if count == 1:
@@ -93,7 +93,7 @@ class ObjectServer:
         """Handle one frame, replying immediately or later."""
         self.calls[call.operation] = self.calls.get(call.operation, 0) + 1
         self.client_calls += not call.status
-        process_handler = self._whole.get(call.operation)
+        process_handler = self._process_operations.get(call.operation)
         operation = self._operations.get(call.operation)
         if process_handler is None and operation is None:
             connection.reply(call, wire.BAD)
@@ -104,7 +104,7 @@ class ObjectServer:
                 return
             assert operation is not None
             device = self.devices.get(call.device)
-            if device is None or cannot_answer(device, call):
+            if device is None or may_lack_state(device, call):
                 connection.reply(call, wire.FAILED)
                 return
             self._perform(operation, device, connection, call)

@@ -8,15 +8,15 @@ from weakref import WeakKeyDictionary
 from core.env import Env
 from core.rpc.link import ServerConnection
 
-KNOWN_MAX = 32  # Mappings cached per client. A client uses fewer at a time.
+MAPPINGS_MAX = 32  # Mappings cached per client. A client uses fewer at a time.
 
 
-class LentMemory:
+class SharedMemoryCache:
     """Cache of clients' shared memory mappings, kept while they are connected."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._known: WeakKeyDictionary[ServerConnection, OrderedDict[str, memoryview]] = (
+        self._mappings: WeakKeyDictionary[ServerConnection, OrderedDict[str, memoryview]] = (
             WeakKeyDictionary()
         )
 
@@ -25,14 +25,14 @@ class LentMemory:
 
         The bytes stay valid until the client receives its reply.
         """
-        mappings = self._known.setdefault(connection, OrderedDict())
+        mappings = self._mappings.setdefault(connection, OrderedDict())
         memory = mappings.get(handle)
         if memory is None:
             memory = self._env.open_memory(handle)
             if memory is None:
                 return None
             mappings[handle] = memory
-            if len(mappings) > KNOWN_MAX:
+            if len(mappings) > MAPPINGS_MAX:
                 mappings.popitem(last=False)
         mappings.move_to_end(handle)
         return memory[:length] if length <= len(memory) else None

@@ -20,7 +20,7 @@ from objectd.rpc.blobs import status_of
 
 log = logging.getLogger("ringstack.objectd")
 
-LOOKED_MAX = 4000  # Maximum rows scanned per page.
+SCANNED_MAX = 4000  # Maximum rows scanned per page.
 PAGE_BYTES = 2 * MIB
 
 Spawn = Callable[[Coroutine[Any, Any, None]], None]
@@ -34,7 +34,7 @@ class SweepCalls:
         self.operations = {
             wire.GENERATION: self._generation,
             wire.BEGIN_SWEEP: self._begin,
-            wire.NAMING: self._naming,
+            wire.REFERENCES: self._references,
             wire.END_SWEEP: self._end,
             wire.TOUCH: self._touch,
         }
@@ -43,7 +43,7 @@ class SweepCalls:
     def _generation(device: Device, connection: ServerConnection, call: Frame) -> None:
         generation = device.generation
         state = maintenance_wire.GenerationState(
-            generation.number, generation.begun_us, generation.whole
+            generation.number, generation.started_us, generation.complete
         )
         connection.reply(call, wire.OK, wire.encode(state))
 
@@ -67,16 +67,16 @@ class SweepCalls:
         device.generation.end(maintenance_wire.decode_sweep(call.head).number)
         connection.reply(call, wire.OK)
 
-    def _naming(self, device: Device, connection: ServerConnection, call: Frame) -> None:
-        message = maintenance_wire.decode_naming_call(call.head)
+    def _references(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        message = maintenance_wire.decode_references_call(call.head)
         generation = device.generation
         if not _can_serve(device, message):
             connection.reply(call, wire.ABSENT)
             return
-        walk = generation.replaced if message.replaced else generation.held
+        walk = generation.replaced if message.replaced else generation.current
         looked = size = 0
         last, references = b"", list[ReferenceRow]()
-        for reference in itertools.islice(walk(message.after), LOOKED_MAX):
+        for reference in itertools.islice(walk(message.after), SCANNED_MAX):
             looked += 1
             last = reference.key
             if reference.row is not None:
@@ -84,7 +84,7 @@ class SweepCalls:
                 size += reference.row.meta_bytes
                 if size > PAGE_BYTES:
                     break
-        more = looked == LOOKED_MAX or size > PAGE_BYTES
+        more = looked == SCANNED_MAX or size > PAGE_BYTES
         self._spawn(_send_references(device, connection, call, references, last if more else b""))
 
     @staticmethod
@@ -110,8 +110,8 @@ async def _send_references(
     Metadata that is not stored in the index is read from the log and verified.
     """
     await connection.writable()
-    message = maintenance_wire.decode_naming_call(call.head)
-    naming_rows: list[maintenance_wire.NamingRow] = []
+    message = maintenance_wire.decode_references_call(call.head)
+    naming_rows: list[maintenance_wire.ReferencingRecord] = []
     for reference in references:
         try:
             meta = await _meta_of(device, reference, replaced=message.replaced)
@@ -126,23 +126,27 @@ async def _send_references(
     if not _can_serve(device, message):
         connection.reply(call, wire.ABSENT)
         return
-    connection.reply(call, wire.OK, b"", wire.encode(maintenance_wire.Naming(naming_rows, after)))
+    connection.reply(
+        call, wire.OK, b"", wire.encode(maintenance_wire.ReferencesPage(naming_rows, after))
+    )
 
 
-def _can_serve(device: Device, message: maintenance_wire.NamingCall) -> bool:
+def _can_serve(device: Device, message: maintenance_wire.ReferencesCall) -> bool:
     """Return True if the device has complete data for the requested generation."""
     generation = device.generation
     if not message.number:
         return not message.replaced
-    return generation.number == message.number and generation.whole
+    return generation.number == message.number and generation.complete
 
 
-def _row(reference: ReferenceRow, meta: bytes, *, replaced: bool) -> maintenance_wire.NamingRow:
+def _row(
+    reference: ReferenceRow, meta: bytes, *, replaced: bool
+) -> maintenance_wire.ReferencingRecord:
     assert reference.row is not None
     if replaced:
-        return maintenance_wire.NamingRow(b"", b"", reference.row.ballot, meta)
+        return maintenance_wire.ReferencingRecord(b"", b"", reference.row.ballot, meta)
     range_id, key = reference.key[: wire.RANGE_BYTES], reference.key[wire.RANGE_BYTES :]
-    return maintenance_wire.NamingRow(
+    return maintenance_wire.ReferencingRecord(
         range_id, reference.row.name or key, reference.row.ballot, meta
     )
 
@@ -175,7 +179,7 @@ async def _meta(device: Device, row: RegisterRow) -> bytes:
         raise Corrupt("Damaged", "its body is lost on this device")
     if row.meta or not row.meta_bytes:
         return row.meta
-    body = await device.log.read(row.place.segment, row.body_offset, row.total_body_bytes)
+    body = await device.log.read(row.position.segment, row.body_offset, row.total_body_bytes)
     if wire.digest_of(body) != row.digest:
         raise Corrupt("BadRecord", "its body failed verification")
     return body[row.summary_bytes : row.summary_bytes + row.meta_bytes]

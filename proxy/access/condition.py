@@ -156,7 +156,7 @@ def _number(value: str) -> Decimal:
     return Decimal(value)
 
 
-def _moment(value: str) -> Decimal:
+def _timestamp(value: str) -> Decimal:
     """Parse an ISO 8601 date or a Unix timestamp into seconds since 1970."""
     if _NUMBER.match(value):
         return Decimal(value)
@@ -246,7 +246,7 @@ def _operators() -> dict[str, Operator]:
         "Arn{}Equals": (_arn, _like_arn),
         "Arn{}Like": (_arn, _like_arn),
         "Numeric{}Equals": (_plain(_number), _by(_number, operator.eq)),
-        "Date{}Equals": (_plain(_moment), _by(_moment, operator.eq)),
+        "Date{}Equals": (_plain(_timestamp), _by(_timestamp, operator.eq)),
     }
     for name, (parse, compare) in texts.items():
         table[name.format("")] = Operator(parse, compare)
@@ -259,7 +259,7 @@ def _operators() -> dict[str, Operator]:
     }
     for name, order in orders.items():
         table["Numeric" + name] = Operator(_plain(_number), _by(_number, order))
-        table["Date" + name] = Operator(_plain(_moment), _by(_moment, order))
+        table["Date" + name] = Operator(_plain(_timestamp), _by(_timestamp, order))
     return table
 
 

@@ -16,7 +16,7 @@ from proxy.caller import Identity
 
 READ, WRITE = "swift:read", "swift:write"  # Container attributes.
 DEFAULT_DOMAIN = "default"
-EVERYBODY = "*:*"  # Any caller with a token.
+ANY_AUTHENTICATED = "*:*"  # Any caller with a token.
 # Names that look like an ID, a pair or a wildcard never grant access, because they could
 # impersonate another user.
 PLAIN = re.compile(r"(?![0-9a-f]{32}$)[^:*,]+")
@@ -105,7 +105,7 @@ def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
                 f"{identity.account}:{identity.user}",
                 f"{identity.account}:*",
                 f"*:{identity.user}",
-                EVERYBODY,
+                ANY_AUTHENTICATED,
             }
         )
     users, projects = {"*", verified.user_id}, {"*", verified.project_id}
@@ -119,7 +119,7 @@ def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
 def is_public(acl: str) -> bool:
     """Return True if an ACL grants access to callers that it does not name."""
     return any(
-        item == EVERYBODY or (item.startswith(".r:") and not item.startswith(".r:-"))
+        item == ANY_AUTHENTICATED or (item.startswith(".r:") and not item.startswith(".r:-"))
         for item in acl.split(",")
     )
 
@@ -139,7 +139,7 @@ def permits(
     """
     items = acl.split(",")
     if ignore_public:
-        return any(item in groups and item != EVERYBODY for item in items)
+        return any(item in groups and item != ANY_AUTHENTICATED for item in items)
     if (not listing or ".rlistings" in items) and referrer_allowed(referer, items):
         return True
     return any(item in groups for item in items)

@@ -62,7 +62,7 @@ class AccessRequest(NamedTuple):
     owner_number: str = ""
 
     @property
-    def own(self) -> bool:
+    def owns_bucket(self) -> bool:
         """Whether the principal's account owns the bucket. Always True for an administrator."""
         return self.principal.administrator or (
             bool(self.owner) and self.principal.account == self.owner
@@ -96,8 +96,8 @@ class AccessDecision(NamedTuple):
 class _Finding(NamedTuple):
     """A decision, and whether it is independent of the object."""
 
-    verdict: AccessDecision
-    settled: bool = True
+    decision: AccessDecision
+    conclusive: bool = True
 
 
 def decide(
@@ -110,7 +110,7 @@ def decide(
     An upload with an ACL needs two decisions: `s3:PutObject` with the replaced object, and
     `s3:PutObjectAcl` with the new object's attributes.
     """
-    return _find(question, bucket, object_).verdict
+    return _find(question, bucket, object_).decision
 
 
 def needs_object(question: AccessRequest, bucket: Mapping[str, str]) -> bool:
@@ -119,7 +119,7 @@ def needs_object(question: AccessRequest, bucket: Mapping[str, str]) -> bool:
     The object must then be read first. This is never needed for users of the bucket's account,
     unless another account was ever allowed to write or a policy uses tags.
     """
-    return ACTIONS.get(question.action) == OBJECT and not _find(question, bucket, None).settled
+    return ACTIONS.get(question.action) == OBJECT and not _find(question, bucket, None).conclusive
 
 
 def _find(
@@ -130,7 +130,7 @@ def _find(
         return _Finding(AccessDecision(False, f"{action} is not a known action"))
     try:
         if question.principal.policies is not None:
-            return _by_person(question, bucket, object_)
+            return _by_identity(question, bucket, object_)
         return _by_bucket(question, bucket, object_)
     except RingstackError as error:
         if _can_manage_policy(question):
@@ -144,7 +144,7 @@ def _find(
         )
 
 
-def _by_person(
+def _by_identity(
     question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """Evaluate the principal's identity policies, then the bucket's rules."""
@@ -155,11 +155,13 @@ def _by_person(
     if result.denying:
         text = f"{result.denying} of the caller's identity policies denies it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
-    if not result.permitted and (not question.own or len(question.principal.policies or ()) > 1):
+    if not result.permitted and (
+        not question.owns_bucket or len(question.principal.policies or ()) > 1
+    ):
         text = "none of the caller's identity policies allows it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
     finding = _by_bucket(question._replace(permitted=result.permitted), bucket, object_)
-    return finding._replace(settled=finding.settled and not result.reads_tags)
+    return finding._replace(conclusive=finding.conclusive and not result.reads_tags)
 
 
 def _by_bucket(
@@ -169,10 +171,12 @@ def _by_bucket(
     text = bucket.get(policy.ATTRIBUTE)
     if text is None:
         return _by_owner_or_grant(question, bucket, object_, None)
-    bucket_policy = policy.parse(text, question.bucket, bucket.get(policy.PEOPLE_ATTRIBUTE, "{}"))
+    bucket_policy = policy.parse(
+        text, question.bucket, bucket.get(policy.PRINCIPAL_IDS_ATTRIBUTE, "{}")
+    )
     finding = _by_policy(question, bucket, object_, bucket_policy)
     return finding._replace(
-        settled=finding.settled and not bucket_policy.reads_tags(question.action)
+        conclusive=finding.conclusive and not bucket_policy.reads_tags(question.action)
     )
 
 
@@ -185,7 +189,7 @@ def _target(question: AccessRequest) -> str:
 def _can_manage_policy(question: AccessRequest) -> bool:
     principal = question.principal
     return (
-        question.own
+        question.owns_bucket
         and (principal.operator or principal.administrator)
         and question.action in POLICY_ACTIONS
     )
@@ -208,7 +212,11 @@ def _by_policy(
     allowing = bucket_policy.allowing(
         question.principal, question.action, target, context, by_role=question.by_role
     )
-    if not question.own and block_of(bucket).restrict_buckets and policy.is_public(bucket_policy):
+    if (
+        not question.owns_bucket
+        and block_of(bucket).restrict_buckets
+        and policy.is_public(bucket_policy)
+    ):
         text = (
             "the public access block denies other accounts access to a bucket with a public policy"
         )
@@ -236,7 +244,7 @@ def _by_owner_or_grant(
     )
     if not foreign:
         settled = not (owners_say and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
-        if question.own and question.by_role:
+        if question.owns_bucket and question.by_role:
             return _Finding(AccessDecision(True, "the caller's account owns the bucket"), settled)
         if allowing is not None:
             return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), settled)
@@ -254,10 +262,10 @@ def _by_initiator(question: AccessRequest, upload: Mapping[str, str] | None) -> 
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
     if upload is not None and ownership.initiator_of(question.owner, upload) == account:
         return _Finding(
-            AccessDecision(True, "the caller's account started the upload"), settled=False
+            AccessDecision(True, "the caller's account started the upload"), conclusive=False
         )
     return _Finding(
-        AccessDecision(False, "the caller's account did not start the upload"), settled=False
+        AccessDecision(False, "the caller's account did not start the upload"), conclusive=False
     )
 
 
@@ -273,7 +281,9 @@ def _by_grant(
         and ownership.owner_of(bucket, question.owner, object_) == principal.account
     )
     if holds and action in OF_OBJECT_OWNER:
-        return _Finding(AccessDecision(True, "the caller's account owns the object"), settled=False)
+        return _Finding(
+            AccessDecision(True, "the caller's account owns the object"), conclusive=False
+        )
     ignore_public = block_of(bucket).ignore_acls
     if action in acl.OF_OBJECT:
         grants = acl.decoded((object_ or {}).get(acl.ATTRIBUTE, ""))
@@ -290,7 +300,7 @@ def _by_grant(
     if holds or (object_ is None and action == "s3:PutObject"):
         return _granted(grant, "bucket", settled=False)
     text = "a write grant on the bucket covers new objects and objects that the caller owns"
-    return _Finding(AccessDecision(False, text), settled=False)
+    return _Finding(AccessDecision(False, text), conclusive=False)
 
 
 def _grant(
@@ -320,7 +330,7 @@ def context_of(principal: Principal) -> dict[str, Sequence[str]]:
         "aws:principalarn": principal.arns,
         "aws:principalaccount": principal.accounts,
         "aws:username": (name,) if name else (),
-        "aws:userid": (principal.user_id or policy.NOBODY,),
+        "aws:userid": (principal.user_id or policy.ANONYMOUS_USER_ID,),
     }
 
 

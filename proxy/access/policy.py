@@ -30,12 +30,12 @@ from proxy.access import condition
 from proxy.access.actions import BUCKET, NAMED, OBJECT, ROLE, SERVICE, actions_like
 from proxy.access.condition import Condition
 from proxy.access.pattern import ONE, Context, Template, continues, matches, template
-from proxy.access.principal import People, Principal, project_of
+from proxy.access.principal import Principal, PrincipalIds, project_of
 from proxy.access.statement import Principals, Statement
 
 ATTRIBUTE = "s3:policy"
 # The IDs that the policy's principal names resolved to on submission.
-PEOPLE_ATTRIBUTE = "s3:policy-people"
+PRINCIPAL_IDS_ATTRIBUTE = "s3:policy-people"
 POLICY_BYTES_MAX = 20 * KIB
 # Limit for patterns with `?`. They are slow, and one request may evaluate all of them.
 SINGLE_WILDCARDS_MAX = 20
@@ -47,7 +47,7 @@ _FIXED_KEYS = frozenset(
         "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )  # fmt: skip
-NOBODY = "anonymous"  # The `aws:userid` of an anonymous caller.
+ANONYMOUS_USER_ID = "anonymous"  # The `aws:userid` of an anonymous caller.
 _FIXED_OPERATORS = frozenset(
     {"StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike"}
 )
@@ -86,10 +86,12 @@ class Policy(NamedTuple):
             if statement.allows:
                 continue
             principals = statement.principals
-            if statement.but_principals:
-                applies = not principals.spare(principal)
+            if statement.not_principals:
+                applies = not principals.exempts(principal)
             else:
-                applies = principals.name_person(principal) or principals.name_account(principal)
+                applies = principals.matches_identity(principal) or principals.matches_account(
+                    principal
+                )
             if applies and statement.covers(action, resource, context) is not False:
                 return statement
         return None
@@ -112,8 +114,8 @@ class Policy(NamedTuple):
             if (
                 statement.allows
                 and (
-                    principals.name_person(principal)
-                    or (by_role and principals.name_account(principal))
+                    principals.matches_identity(principal)
+                    or (by_role and principals.matches_account(principal))
                 )
                 and statement.covers(action, resource, context)
             ):
@@ -130,7 +132,7 @@ class Policy(NamedTuple):
         return any(
             statement.allows
             and not action_set.isdisjoint(statement.actions)
-            and statement.principals.name_others(owner)
+            and statement.principals.includes_others(owner)
             for statement in self.statements
         )
 
@@ -145,7 +147,7 @@ def is_public(policy: Policy) -> bool:
     """
     return any(
         statement.allows
-        and (statement.principals.everybody or statement.principals.federated)
+        and (statement.principals.wildcard or statement.principals.federated)
         and not any(map(_narrows, statement.conditions))
         for statement in policy.statements
     )
@@ -161,7 +163,8 @@ def _narrows(clause: Condition) -> bool:
         and clause.operator in _FIXED_OPERATORS
         and all(map(condition.is_fixed, clause.values))
         and not (
-            clause.key == "aws:userid" and any(value.widest == NOBODY for value in clause.values)
+            clause.key == "aws:userid"
+            and any(value.widest == ANONYMOUS_USER_ID for value in clause.values)
         )
     )
 
@@ -184,22 +187,22 @@ class _Subject(NamedTuple):
     bucket: str = ""
     has_principal: bool = True
     has_resource: bool = True
-    people: People = MappingProxyType({})
+    principal_ids: PrincipalIds = MappingProxyType({})
 
 
-_PERSON = _Subject(has_principal=False)
+_IDENTITY = _Subject(has_principal=False)
 
 
 @lru_cache(maxsize=256)
 def parse(text: str, bucket: str, people: str = "{}") -> Policy:
     """Parse a bucket policy.
 
-    `people` is the result of `people_of` as JSON.
+    `people` is the result of `resolve_principal_ids` as JSON.
 
     Raises:
         Refused: MalformedPolicy, with a message that names the problem.
     """
-    return _parse(text, _Subject(bucket, people=json.loads(people)))
+    return _parse(text, _Subject(bucket, principal_ids=json.loads(people)))
 
 
 @lru_cache(maxsize=1024)
@@ -209,7 +212,7 @@ def parse_identity(text: str) -> Policy:
     Raises:
         Refused: The policy is invalid (MalformedPolicy).
     """
-    return _parse(text, _PERSON)
+    return _parse(text, _IDENTITY)
 
 
 @lru_cache(maxsize=256)
@@ -219,7 +222,7 @@ def parse_trust(text: str, people: str = "{}") -> Policy:
     Raises:
         Refused: The policy is invalid (MalformedPolicy).
     """
-    return _parse(text, _Subject(has_resource=False, people=json.loads(people)))
+    return _parse(text, _Subject(has_resource=False, principal_ids=json.loads(people)))
 
 
 def _parse(text: str, subject: _Subject) -> Policy:
@@ -293,28 +296,28 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
             if "Effect" in raw_statement
             else "Missing required field Effect"
         )
-    principals, but_principals = _element_or_negation(
+    principals, not_principals = _element_or_negation(
         raw_statement, "Principal", "*" if not subject.has_principal else None
     )
-    if but_principals and effect == "Allow":
+    if not_principals and effect == "Allow":
         raise malformed("Allow with NotPrincipal is not allowed.")
     action_names, but_actions = _element_or_negation(raw_statement, "Action")
-    resources, but_resources = _element_or_negation(
+    resources, not_resources = _element_or_negation(
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
     patterns = tuple(
         _resource(resource_text, subject, variables=variables)
         for resource_text in _texts(resources, "Resource")
     )
-    kinds = {BUCKET, OBJECT} if but_resources and subject.bucket else _kinds(patterns, subject)
+    kinds = {BUCKET, OBJECT} if not_resources and subject.bucket else _kinds(patterns, subject)
     statement = Statement(
         f'statement {number} ("{name}")' if name else f"statement {number}",
         effect == "Allow",
-        _principals(principals, subject.people),
-        but_principals,
+        _principals(principals, subject.principal_ids),
+        not_principals,
         _actions(_texts(action_names, "Action"), kinds, but=but_actions),
         patterns,
-        but_resources,
+        not_resources,
         _conditions(raw_statement.get("Condition", {}), variables=variables),
     )
     uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
@@ -351,9 +354,9 @@ def _texts(value: Any, name: str) -> list[str]:
     return values
 
 
-def _principals(value: Any, resolved_names: People) -> Principals:
+def _principals(value: Any, resolved_names: PrincipalIds) -> Principals:
     if value == "*":
-        return Principals(everybody=True)
+        return Principals(wildcard=True)
     if not isinstance(value, dict) or not value:
         raise malformed(f"Invalid principal in policy: {_excerpt(value)}")
     accounts, canonical_ids = set(), set()
@@ -412,7 +415,7 @@ def _name_of(text: str) -> PrincipalName:
     return PrincipalName(text, project_of(match[1]), match[3] or "", match[4] or "")
 
 
-def check_principals_exist(principal_names: Iterable[PrincipalName], ids: People) -> None:
+def check_principals_exist(principal_names: Iterable[PrincipalName], ids: PrincipalIds) -> None:
     """Reject a policy that names an unknown principal.
 
     A deny for that principal would have no effect.
@@ -425,7 +428,9 @@ def check_principals_exist(principal_names: Iterable[PrincipalName], ids: People
             raise malformed(f"Invalid principal in policy: {_excerpt(principal_name.text)}")
 
 
-def people_of(principal_names: Iterable[PrincipalName], ids: People) -> dict[str, Sequence[str]]:
+def resolve_principal_ids(
+    principal_names: Iterable[PrincipalName], ids: PrincipalIds
+) -> dict[str, Sequence[str]]:
     """Return the IDs of principals that a policy names by name, to store with it."""
     return {
         principal_name.text: ids[principal_name.text]

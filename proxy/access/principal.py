@@ -11,7 +11,7 @@ from typing import NamedTuple
 ACCOUNT_PREFIX = "AUTH_"
 # Maps principal strings of a policy to IDs. A missing entry means that the principal does not
 # exist.
-People = Mapping[str, Sequence[str]]
+PrincipalIds = Mapping[str, Sequence[str]]
 _PROJECT_ID = re.compile(r"[0-9a-f]{32}\Z")
 
 

@@ -19,7 +19,7 @@ class Principals(NamedTuple):
     `accounts` holds project IDs, and `users` holds pairs of a project ID and a user name or ID.
     """
 
-    everybody: bool = False
+    wildcard: bool = False
     accounts: frozenset[str] = frozenset()
     users: frozenset[tuple[str, str]] = frozenset()
     canonical_ids: frozenset[str] = frozenset()
@@ -27,9 +27,9 @@ class Principals(NamedTuple):
     federated: bool = False  # Federated principals, which never make requests here either.
     roles: frozenset[tuple[str, str]] = frozenset()  # Same format as `users`.
 
-    def name_person(self, principal: Principal) -> bool:
+    def matches_identity(self, principal: Principal) -> bool:
         """Return True if the principal is named individually or by `*`."""
-        if self.everybody:
+        if self.wildcard:
             return True
         if principal.role:
             names = {principal.role, principal.user_id}
@@ -47,7 +47,7 @@ class Principals(NamedTuple):
             (account_id, name) in self.users for account_id in principal.accounts for name in names
         )
 
-    def name_account(self, principal: Principal) -> bool:
+    def matches_account(self, principal: Principal) -> bool:
         """Return True if the principal's account is named."""
         account = principal.account
         if not account:
@@ -56,24 +56,24 @@ class Principals(NamedTuple):
             bool(self.canonical_ids) and canonical_id(account) in self.canonical_ids
         )
 
-    def spare(self, principal: Principal) -> bool:
+    def exempts(self, principal: Principal) -> bool:
         """Return True if a principal is exempt when these form a `NotPrincipal`.
 
         An account listed together with its own users does not exempt the whole account. It only
         completes their names, as Amazon requires.
         """
-        if self.name_person(principal):
+        if self.matches_identity(principal):
             return True
         account_ids = principal.accounts
-        return self.name_account(principal) and all(
+        return self.matches_account(principal) and all(
             owner not in account_ids for owner, _ in self.users | self.roles
         )
 
-    def name_others(self, owner: str) -> bool:
+    def includes_others(self, owner: str) -> bool:
         """Return True if a principal outside the account `owner` may be named."""
         project = project_of(owner)
         return (
-            self.everybody
+            self.wildcard
             or bool(self.accounts - {project})
             or bool(self.canonical_ids - {canonical_id(owner)})
             or any(account != project for account, _ in self.users | self.roles)
@@ -89,10 +89,10 @@ class Statement(NamedTuple):
     label: str
     allows: bool
     principals: Principals
-    but_principals: bool
+    not_principals: bool
     actions: frozenset[str]
     resources: tuple[Template, ...]  # The part after `arn:aws:s3:::`.
-    but_resources: bool
+    not_resources: bool
     conditions: tuple[Condition, ...]
     uses_object_tags: bool = False  # Derived from `condition_keys` when the policy is parsed.
 
@@ -104,7 +104,7 @@ class Statement(NamedTuple):
         if action not in self.actions:
             return False
         matched = any_of(self._names(pattern, resource, context) for pattern in self.resources)
-        if self.but_resources:
+        if self.not_resources:
             matched = opposite(matched)
         if matched is False:
             return False
@@ -117,7 +117,7 @@ class Statement(NamedTuple):
         """
         pattern = template.resolve(context)
         if pattern is None:
-            return None if self.but_resources else False
+            return None if self.not_resources else False
         return matches(pattern, resource)
 
     def reads_tags(self, action: str) -> bool:

@@ -25,7 +25,9 @@ ATTRIBUTE = "encryption:seal"  # On an object, or on an upload before its object
 PART = "encryption:salt"  # On a part, in hexadecimal. The part's upload has the envelope.
 AES256, KMS, CUSTOMER = "AES256", "aws:kms", "SSE-C"
 HIDDEN = b"attributes"
-_TELLING = "s3:checksum-"  # Prefix of attributes that reveal information about the plaintext.
+_SENSITIVE_PREFIX = (
+    "s3:checksum-"  # Prefix of attributes that reveal information about the plaintext.
+)
 _DOMAIN = b"ringstack seal 1"
 # A fixed nonce is safe because each derived key encrypts only once.
 _NONCE = bytes(NONCE_BYTES)
@@ -97,7 +99,7 @@ def object_path(where: ObjectName) -> tuple[str, str, str]:
     return where.account, where.container, where.name.partition("\0")[0]
 
 
-def seal_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
+def envelope_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
     """Return a record's encryption envelope, or None if it is not encrypted.
 
     Raise Corrupt if the envelope is unreadable.
@@ -117,7 +119,7 @@ def _decoded(text: str) -> EncryptionEnvelope:
 
 def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
     """Return the attributes that would let a reader confirm a guessed plaintext."""
-    return {name: value for name, value in attributes.items() if name.startswith(_TELLING)}
+    return {name: value for name, value in attributes.items() if name.startswith(_SENSITIVE_PREFIX)}
 
 
 def attribute_of(seal: EncryptionEnvelope) -> str:

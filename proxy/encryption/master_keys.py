@@ -27,11 +27,11 @@ from store.record import Draft, ListQuery, ObjectName, ObjectRecord, StoredObjec
 
 KEY_BYTES = 32
 MARK_BYTES = 8
-KEPT_MAX = 100_000  # Limit for versions of the cluster key. None is ever removed.
+CLUSTER_KEY_VERSIONS_MAX = 100_000  # Limit for versions of the cluster key. None is ever removed.
 VERSIONS_MAX = 100  # Limit for versions of a named key.
-ACCOUNT, ROOM = ".encryption", "keys"
+ACCOUNT, CONTAINER = ".encryption", "keys"
 # Cache lifetime. Other processes may use a disabled key for this long.
-REMEMBERED_US = 5_000_000
+CACHE_TTL_US = 5_000_000
 NAMES_MAX = 1000  # Maximum number of cached keys.
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}\Z")
 
@@ -95,7 +95,7 @@ class FileMasters:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._seen: keyring.Stamp = ()
+        self._loaded_stamp: keyring.Stamp = ()
         self._keys: Keys | None = None
 
     def current(self) -> Keys:
@@ -104,9 +104,9 @@ class FileMasters:
         Raise Corrupt if a file holds no key or is accessible to other users.
         """
         file_stamp = keyring.stamp(self._directory)
-        if file_stamp != self._seen or self._keys is None:
+        if file_stamp != self._loaded_stamp or self._keys is None:
             self._keys = self._load()
-            self._seen = file_stamp
+            self._loaded_stamp = file_stamp
         return self._keys
 
     def _load(self) -> Keys:
@@ -151,7 +151,7 @@ class _WrappedKey(msgspec.Struct, array_like=True, frozen=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_kept = msgspec.msgpack.Decoder(_WrappedKey).decode
+_decode_wrapped = msgspec.msgpack.Decoder(_WrappedKey).decode
 _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 
 
@@ -165,18 +165,18 @@ class StoredKeys:
         self._store = store
         self._env = env
         self._masters = masters
-        self._known: dict[str, tuple[int, NamedKey]] = {}
+        self._cache: dict[str, tuple[int, NamedKey]] = {}
 
     async def get(self, name: str) -> NamedKey:
-        """Return a key, from a cache that is at most REMEMBERED_US old."""
+        """Return a key, from a cache that is at most CACHE_TTL_US old."""
         now_us = self._env.wall_us()
-        cached = self._known.get(name)
-        if cached is not None and 0 <= now_us - cached[0] < REMEMBERED_US:
+        cached = self._cache.get(name)
+        if cached is not None and 0 <= now_us - cached[0] < CACHE_TTL_US:
             return cached[1]
         key = self._opened(name, await self._find(name))
-        if len(self._known) >= NAMES_MAX:
-            self._known.clear()
-        self._known[name] = now_us, key
+        if len(self._cache) >= NAMES_MAX:
+            self._cache.clear()
+        self._cache[name] = now_us, key
         return key
 
     async def _find(self, name: str) -> StoredObject:
@@ -189,7 +189,7 @@ class StoredKeys:
 
     def _opened(self, name: str, key_object: StoredObject) -> NamedKey:
         try:
-            wrapped = _decode_kept(key_object.inline)
+            wrapped = _decode_wrapped(key_object.inline)
             opened = self._masters.current().open(wrapped.master, wrapped.sealed, _bound(name))
             return _decode_key(opened)
         except msgspec.MsgspecError:
@@ -208,7 +208,7 @@ class StoredKeys:
                 )
 
         await self._store.put_bytes(_where(name), _encode(wrapped), draft, check=check)
-        self._known.pop(name, None)
+        self._cache.pop(name, None)
         return key
 
     async def create(self, name: str) -> NamedKey:
@@ -224,7 +224,7 @@ class StoredKeys:
                 "a key name must have at most 128 letters, digits, dots, dashes and "
                 "underscores, and must not be 'default'",
             )
-        await self._store.create_container(ACCOUNT, ROOM, policy=None, change={})
+        await self._store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
         now_us = self._env.wall_us()
         key = NamedKey((self._env.random_bytes(KEY_BYTES),), now_us, now_us)
         return await self._write(name, key, None)
@@ -263,7 +263,7 @@ class StoredKeys:
         marker, truncated = "", True
         while truncated:
             try:
-                page = await self._store.list_objects(ACCOUNT, ROOM, ListQuery(marker=marker))
+                page = await self._store.list_objects(ACCOUNT, CONTAINER, ListQuery(marker=marker))
             except NotFound:
                 return []
             names += [row.name for row in page.rows]
@@ -273,7 +273,7 @@ class StoredKeys:
 
 
 def _where(name: str) -> ObjectName:
-    return ObjectName(ACCOUNT, ROOM, name)
+    return ObjectName(ACCOUNT, CONTAINER, name)
 
 
 def _bound(name: str) -> bytes:

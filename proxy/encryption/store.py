@@ -38,12 +38,12 @@ from proxy.encryption.envelope import (
     DataKey,
     EncryptionEnvelope,
     Method,
-    seal_of,
+    envelope_of,
 )
 from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_required
 from proxy.encryption.master_keys import MasterKeys, NamedKeys
 from proxy.encryption.view import Part, SseParameters, View
-from store.contract import Change, Check, Finish, Near, Store
+from store.contract import Change, Check, Finish, LocalReader, Store
 from store.decision import source_changed, unchanged
 from store.record import (
     PARTS,
@@ -82,7 +82,7 @@ class EncryptedStore:
         self._wrapper = KeyWrapper(env, masters, named_keys)
         self.default = default
         self._view = view
-        self._asked, self._part, self._shows_md5 = view
+        self._sse, self._part, self._shows_md5 = view
         self._draft = partial(encrypted_draft, env, shows_md5=view.shows_md5)
         # Operations without a body are delegated directly.
         self.get_account = store.get_account
@@ -122,9 +122,9 @@ class EncryptedStore:
         )
 
     @property
-    def asked(self) -> SseParameters:
+    def sse_parameters(self) -> SseParameters:
         """The encryption parameters of this view's request."""
-        return self._asked
+        return self._sse
 
     def with_opaque_tags(self) -> EncryptedStore:
         """Return a view whose entity tags are MD5s only where S3 documents that."""
@@ -132,7 +132,7 @@ class EncryptedStore:
 
     def for_request(self, parameters: SseParameters) -> EncryptedStore:
         """Return a view with one request's encryption parameters."""
-        return self._with_view(self._view._replace(asked=parameters))
+        return self._with_view(self._view._replace(sse=parameters))
 
     def for_part(self, upload: StoredObject, number: int) -> EncryptedStore:
         """Return a view for writing a part, which is encrypted like its upload."""
@@ -142,13 +142,13 @@ class EncryptedStore:
 
     async def check_key(self, stored: StoredObject) -> None:
         """Check that this request can decrypt an object, raising as `KeyWrapper.data_key` does."""
-        sealed = seal_of(stored.record.attributes)
+        sealed = envelope_of(stored.record.attributes)
         if sealed is not None:
-            await self._wrapper.data_key(stored.where, sealed, self._asked.read_key)
+            await self._wrapper.data_key(stored.where, sealed, self._sse.read_key)
 
     async def has_key_of(self, upload: StoredObject) -> bool:
         """Return True if this request has the customer key of an SSE-C upload."""
-        sealed, method = seal_of(upload.record.attributes), self._asked.method
+        sealed, method = envelope_of(upload.record.attributes), self._sse.method
         if sealed is None or method is None:
             return False
         secret = await self._wrapper.unwrap_secret(upload.where, sealed)
@@ -176,13 +176,13 @@ class EncryptedStore:
         If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
         server-side key raises instead, because the MD5 cannot be shown.
         """
-        sealed = seal_of(stored.record.attributes)
+        sealed = envelope_of(stored.record.attributes)
         assert sealed is not None
         size, inline, etag = sealed.layout.size, b"", stored.record.etag
-        can_open = sealed.kind != CUSTOMER or bool(self._asked.read_key)
+        can_open = sealed.kind != CUSTOMER or bool(self._sse.read_key)
         if key is None and can_open and (stored.inline or sealed.hidden or self._shows_md5):
             try:
-                key = await self._wrapper.data_key(stored.where, sealed, self._asked.read_key)
+                key = await self._wrapper.data_key(stored.where, sealed, self._sse.read_key)
             except Refused:  # The key is disabled or wrong. A later read reports the error.
                 if is_read and sealed.kind != CUSTOMER:
                     raise
@@ -207,27 +207,25 @@ class EncryptedStore:
         self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
         """Stream plaintext bytes. Raise Refused if a required customer key is missing."""
-        sealed = seal_of(stored_object.record.attributes)
+        sealed = envelope_of(stored_object.record.attributes)
         if sealed is None:
             return self._store.read(stored_object, start, length)
         size = sealed.layout.size
         length = size - start if length is None else min(length, size - start)
         if stored_object.inline:
-            return _once(stored_object.inline[start : start + length])
-        if sealed.kind == CUSTOMER and not self._asked.read_key:
+            return _single_chunk(stored_object.inline[start : start + length])
+        if sealed.kind == CUSTOMER and not self._sse.read_key:
             raise key_required()
-        load_key = partial(
-            self._wrapper.data_key, stored_object.where, sealed, self._asked.read_key
-        )
+        load_key = partial(self._wrapper.data_key, stored_object.where, sealed, self._sse.read_key)
         return decrypt_range(self._store, stored_object, sealed, load_key, start, length)
 
-    def near(self, stored_object: StoredObject) -> Near | None:
+    def local_reader(self, stored_object: StoredObject) -> LocalReader | None:
         """Return direct access to a body, or None if it is encrypted."""
         if envelope.ATTRIBUTE in stored_object.record.attributes:
             return None
-        return self._store.near(stored_object)
+        return self._store.local_reader(stored_object)
 
-    async def read_stretches(
+    async def read_byte_ranges(
         self, byte_ranges: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
         """Read byte ranges of unencrypted objects, returning None for encrypted ones."""
@@ -235,7 +233,7 @@ class EncryptedStore:
             envelope.ATTRIBUTE not in stored_object.record.attributes
             for stored_object, _, _ in byte_ranges
         ]
-        read = await self._store.read_stretches(
+        read = await self._store.read_byte_ranges(
             [
                 byte_range
                 for byte_range, is_plain in zip(byte_ranges, plain, strict=True)
@@ -257,7 +255,7 @@ class EncryptedStore:
         if where.space == PARTS or where.account.startswith(RESERVED):
             return None
         default = default_of(await self._store.container_attributes(where.account, where.container))
-        method = self._asked.method
+        method = self._sse.method
         if method is None:
             default = default or self.default
             return None if default is None else default.method
@@ -331,10 +329,10 @@ class EncryptedStore:
 
         The salt starts with the part number, so that no part can replace another.
         """
-        of = seal_of(part.upload.record.attributes)
+        of = envelope_of(part.upload.record.attributes)
         if of is None:
             return await self._store.put_object(where, body, finish, check=check, policy=policy)
-        method = self._asked.method
+        method = self._sse.method
         customer_key = b"" if method is None else method.customer_key
         key = await self._wrapper.data_key(part.upload.where, of, customer_key)
         salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._wrapper.new_salt()[NUMBER_BYTES:]
@@ -370,7 +368,7 @@ class EncryptedStore:
         writing = EncryptingStream(
             self._env, self._env.random_bytes(DATA_KEY_BYTES), self._wrapper.new_salt()
         )
-        body = b"".join([piece async for piece in writing.stream(_once(body))])
+        body = b"".join([piece async for piece in writing.stream(_single_chunk(body))])
         secret = self._wrapper.secret_to_wrap(where, method, writing.key)
         attributes_of = self._wrapper.attribute_encoder(keys, where, method, secret, writing.layout)
         draft = self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
@@ -410,7 +408,7 @@ class EncryptedStore:
             return updated
         return await self._plain(updated)
 
-    async def reseal(
+    async def rewrap(
         self,
         where: ObjectName,
         method: Method,
@@ -428,7 +426,7 @@ class EncryptedStore:
             PreconditionFailed: The object changed meanwhile (SourceChanged).
         """
         old = await self._store.get_object(where, version_id=version_id)
-        sealed = seal_of(old.record.attributes)
+        sealed = envelope_of(old.record.attributes)
         if sealed is None:
             raise Refused("NotEncrypted", "the object is not encrypted")
         key = await self._wrapper.data_key(where, sealed, b"")
@@ -472,7 +470,7 @@ class EncryptedStore:
         Between server-side keys, only the data key is rewrapped. Otherwise, an encrypted copy
         rewrites the body.
         """
-        sealed = seal_of(source.record.attributes)
+        sealed = envelope_of(source.record.attributes)
         method = await self._method(where)
         if method is None:
             if sealed is None:
@@ -540,7 +538,7 @@ class EncryptedStore:
             request_id=request_id,
             policy=policy,
         )
-        of = seal_of(draft.attributes)
+        of = envelope_of(draft.attributes)
         if of is not None:
             pieces, draft = await self._parts(where, of, pieces, draft)
             return await self._plain(await join(where, pieces, draft))
@@ -585,6 +583,6 @@ class EncryptedStore:
                 yield data
 
 
-async def _once(data: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
     if data:
         yield data

@@ -32,6 +32,6 @@ class View(NamedTuple):
     If `shows_md5`, entity tags are plaintext MD5s for every encryption method.
     """
 
-    asked: SseParameters = SseParameters()
+    sse: SseParameters = SseParameters()
     part: Part | None = None
     shows_md5: bool = True

@@ -88,8 +88,8 @@ async def put_bucket_policy(call: Call) -> Response:
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public policies."
         )
-    people = json.dumps(policy.people_of(principal_names, ids))
-    change = {policy.ATTRIBUTE: text, policy.PEOPLE_ATTRIBUTE: people}
+    people = json.dumps(policy.resolve_principal_ids(principal_names, ids))
+    change = {policy.ATTRIBUTE: text, policy.PRINCIPAL_IDS_ATTRIBUTE: people}
     await _set(call, change, foreign=parsed.allows_others(WRITING, call.account))
     return Response(204)
 
@@ -97,7 +97,7 @@ async def put_bucket_policy(call: Call) -> Response:
 async def delete_bucket_policy(call: Call) -> Response:
     """Handle DeleteBucketPolicy."""
     _require_bucket_account(call)
-    await _set(call, {policy.ATTRIBUTE: None, policy.PEOPLE_ATTRIBUTE: None})
+    await _set(call, {policy.ATTRIBUTE: None, policy.PRINCIPAL_IDS_ATTRIBUTE: None})
     return Response(204)
 
 

@@ -22,7 +22,7 @@ from core.errors import Refused, RingstackError, Unavailable
 from core.http.server import Request, Response
 from proxy.authenticator import Authenticator
 from proxy.bucket_directory import BucketLocation, Directory
-from proxy.caller import NOBODY, AccessKey, Identity
+from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from proxy.quota import Quotas
 from proxy.s3 import (
     access,
@@ -64,7 +64,7 @@ from proxy.s3.sigv4 import Message, Verified, with_query
 from proxy.s3.storage_class import Policies
 from proxy.s3.versioning import marker_headers
 from proxy.s3.xml import error_document
-from proxy.traffic import PLACE
+from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.contract import Deleted, Store
 
 log = logging.getLogger("ringstack.s3")
@@ -121,7 +121,7 @@ def _handlers() -> dict[str, Handler]:
         "DeleteObjects": delete.delete_objects,
         "GetObject": object_.get_object,
         "HeadObject": object_.head_object,
-        "PostObject": post.refuse_signed,
+        "PostObject": post.reject_signed,
         "PutObject": object_.put_object,
         "DeleteObject": object_.delete_object,
         "CopyObject": copy.copy_object,
@@ -153,14 +153,14 @@ def _handlers() -> dict[str, Handler]:
         elif name in bucket.SETTINGS:
             table[name] = partial(bucket.accept_default, operation=name)
         elif operation.built and operation.method == "DELETE" and name not in table:
-            table[name] = partial(bucket.forget, operation=name)
+            table[name] = partial(bucket.delete_unset, operation=name)
     return table
 
 
 HANDLERS = _handlers()
 
 
-class S3Front:
+class S3Api:
     """The S3 API over one store.
 
     `domains` lists the domains for virtual-hosted-style bucket addressing. `classes` is the result
@@ -182,7 +182,7 @@ class S3Front:
         self._cross_origin = cors_handlers.CrossOrigin(self._directory)
         self._quotas = Quotas(store)
         self._env = env
-        self._gate = gate
+        self._authenticator = gate
         self._region = region
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
@@ -209,24 +209,26 @@ class S3Front:
             website = self._websites.bucket_of(self._host(host))
         if website:
             ids = (("RequestId", request_id), ("HostId", host_id))
-            response = await self._websites.answer(request, website, ids)
+            response = await self._websites.respond(request, website, ids)
         else:
-            response = await self._answer(request, request_id)
+            response = await self._respond(request, request_id)
         response.headers.append(("x-amz-request-id", request_id))
         response.headers.append(("x-amz-id-2", host_id))
         return response
 
-    async def _answer(self, request: Request, request_id: str) -> Response:
+    async def _respond(self, request: Request, request_id: str) -> Response:
         try:
             response = await self._handle(request)
         except Deleted as error:
             headers = marker_headers(error.marker)
-            response = self._refuse(request, S3Error("NoSuchKey", headers=headers), request_id)
+            response = self._error_response(
+                request, S3Error("NoSuchKey", headers=headers), request_id
+            )
         except (Refused, Unavailable) as error:
-            response = self._refuse(request, of_failure(error), request_id)
+            response = self._error_response(request, of_failure(error), request_id)
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
-            response = self._refuse(request, S3Error("InternalError"), request_id)
+            response = self._error_response(request, S3Error("InternalError"), request_id)
         if b"origin" in request.headers and request.method != "OPTIONS":
             response.headers += await self._cors_headers(request)
         if b"sec-fetch-site" in request.headers and b"authorization" in request.headers:
@@ -248,12 +250,12 @@ class S3Front:
         if proven is None:
             if request.method == "POST" and not request.query and post.is_form(headers):
                 return await self._form(request)
-            verified, identity = sigv4.unsigned(headers), NOBODY
+            verified, identity = sigv4.unsigned(headers), ANONYMOUS_IDENTITY
         else:
             verified, identity = proven[0], proven[1].identity
         if verified.signed.presigned:
             headers = with_query(headers, pairs)
-        if control.is_meant(request.path, request.headers):
+        if control.is_control_request(request.path, request.headers):
             return await self._control(request, identity, verified, pairs)
         query = parameters(pairs)
         target = self._target(request)
@@ -263,11 +265,11 @@ class S3Front:
         call.query, call.headers = query, headers
         call.store = encryption.store_of(self._store, operation, headers)
         if operation != "CreateBucket" and target.bucket:
-            call.place = await self._place(target.bucket, identity)
-            call.bucket = call.place.name
-            request.context[PLACE] = call.place.account, call.bucket
+            call.location = await self._locate_bucket(target.bucket, identity)
+            call.bucket = call.location.name
+            request.context[BUCKET_CONTEXT_KEY] = call.location.account, call.bucket
         else:
-            request.context[PLACE] = identity.account, target.bucket
+            request.context[BUCKET_CONTEXT_KEY] = identity.account, target.bucket
         owner = headers.get(b"x-amz-expected-bucket-owner")
         if owner is not None:
             await call.check_owner(owner)
@@ -285,9 +287,9 @@ class S3Front:
         operation, target = control.operation_of(request.method, request.path)
         call = self._call(request, target, identity, verified)
         call.headers = request.headers
-        call.place = await self._place(target.bucket, identity)
-        call.bucket = call.place.name
-        request.context[PLACE] = call.place.account, call.bucket
+        call.location = await self._locate_bucket(target.bucket, identity)
+        call.bucket = call.location.name
+        request.context[BUCKET_CONTEXT_KEY] = call.location.account, call.bucket
         await call.check_owner(request.headers[control.ACCOUNT])
         await allow(call, operation.action)
         return await operation.handle(call, pairs)
@@ -305,17 +307,17 @@ class S3Front:
             quotas=self._quotas,
             directory=self._directory,
         )
-        call.accounts = self._gate
+        call.accounts = self._authenticator
         call.method = request.method
         call.peer = request.peer
         call.region = self._region
         call.classes = self._classes
-        call.site, call.tls_version = request.site, request.tls_version
+        call.base_url, call.tls_version = request.site, request.tls_version
         call.headers = {name: request.headers[name] for name in SENDER if name in request.headers}
         call.body = request.body
         return call
 
-    async def _place(self, bucket: str, identity: Identity) -> BucketLocation:
+    async def _locate_bucket(self, bucket: str, identity: Identity) -> BucketLocation:
         """Resolve a bucket name for the caller, or raise NoSuchBucket."""
         location = await self._directory.find(bucket, identity.account)
         if location is None:
@@ -331,9 +333,9 @@ class S3Front:
         async def call_of(identity: Identity, key: str) -> Call:
             verified = sigv4.unsigned(request.headers)
             call = self._call(request, target._replace(key=key), identity, verified)
-            call.place = await self._place(target.bucket, identity)
-            call.bucket = call.place.name
-            request.context[PLACE] = call.place.account, call.bucket
+            call.location = await self._locate_bucket(target.bucket, identity)
+            call.bucket = call.location.name
+            request.context[BUCKET_CONTEXT_KEY] = call.location.account, call.bucket
             return call
 
         upload = post.Upload(
@@ -414,7 +416,7 @@ class S3Front:
         """
         if not is_text(access) or not is_text(token):
             return None
-        key = await self._gate.access_key(access, token)
+        key = await self._authenticator.access_key(access, token)
         if key is None and token:
             raise S3Error("InvalidToken")
         if key is not None and key.ends_us and self._env.wall_us() >= key.ends_us:
@@ -444,7 +446,7 @@ class S3Front:
             return (("BucketName", self._target(request).bucket),)
         return ()
 
-    def _refuse(self, request: Request, error: S3Error, request_id: str) -> Response:
+    def _error_response(self, request: Request, error: S3Error, request_id: str) -> Response:
         """Build the error response. A HEAD response has no body."""
         headers = [XML_TYPE, *error.headers]
         # Clients configured for another region read the correct one from this header.
@@ -452,7 +454,7 @@ class S3Front:
             headers.append(("x-amz-bucket-region", self._region))
         if request.method == "HEAD":
             return Response(error.status, headers)
-        wrapped = control.is_meant(request.path, request.headers)
+        wrapped = control.is_control_request(request.path, request.headers)
         subject = () if wrapped or error.fields else self._subject(request, error.code)
         fields = (*error.fields, *subject, ("Resource", request.path))
         body = error_document(

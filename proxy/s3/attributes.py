@@ -36,7 +36,10 @@ async def get_object_attributes(call: Call) -> Response:
         parts.append(element("ObjectSize", source.size))
     return xml_response(
         document("GetObjectAttributesResponse", *parts),
-        [("Last-Modified", http_date(record.modified_us)), *headers_of(call, source.found.record)],
+        [
+            ("Last-Modified", http_date(record.modified_us)),
+            *headers_of(call, source.stored_object.record),
+        ],
     )
 
 

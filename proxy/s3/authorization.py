@@ -107,8 +107,8 @@ _CONDITION_HEADERS = (b"x-amz-",)
 LISTING = "s3:ListBucket"
 KEY_ID = "s3:x-amz-server-side-encryption-aws-kms-key-id"
 
-Told = Mapping[str, Sequence[str]]
-_Said = TypeVar("_Said")
+ConditionValues = Mapping[str, Sequence[str]]
+_Value = TypeVar("_Value")
 
 
 async def allow(call: Call, operation: str) -> None:
@@ -120,9 +120,9 @@ async def allow(call: Call, operation: str) -> None:
 async def authorize_with_body(
     call: Call,
     operation: str,
-    reading: Awaitable[_Said],
-    extract_conditions: Callable[[_Said], Told],
-) -> _Said:
+    reading: Awaitable[_Value],
+    extract_conditions: Callable[[_Value], ConditionValues],
+) -> _Value:
     """Read a request document, authorize with its condition values and return it.
 
     The callback extracts the condition values from the result of `reading`. If the document is
@@ -133,13 +133,13 @@ async def authorize_with_body(
     except RingstackError:
         await _allow(call, operation)
         raise
-    call.told = extract_conditions(parsed)
+    call.condition_values = extract_conditions(parsed)
     await _allow(call, operation)
     return parsed
 
 
 async def _allow(call: Call, operation: str) -> None:
-    identity, location = call.identity, call.place
+    identity, location = call.identity, call.location
     if (
         identity.operator
         and identity.account == location.account
@@ -158,7 +158,10 @@ async def _allow(call: Call, operation: str) -> None:
         await require(call, action, location, _upload_of(call))
         return
     if name in CHANGES and has_policy(identity, location.attributes):
-        call.told = {**call.told, **await _write_values(call, operation, name)}
+        call.condition_values = {
+            **call.condition_values,
+            **await _write_values(call, operation, name),
+        }
     await require_addressed(call, action, version_id)
     if name == "PutObject" and b"x-amz-tagging" in call.headers:
         await require_addressed(call, "s3:PutObjectTagging")
@@ -167,7 +170,7 @@ async def _allow(call: Call, operation: str) -> None:
         await require_addressed(call, read, version_id)
     if name.endswith("Attributes"):  # The attributes reveal the object's content.
         await require_addressed(call, action.removesuffix("Attributes"), version_id)
-    if name in {"GetObject", "GetObjectAttributes"} and call.answers:
+    if name in {"GetObject", "GetObjectAttributes"} and call.authorizations:
         await hide_if_missing(call, location, call.snapshot())
 
 
@@ -177,7 +180,7 @@ def _upload_of(call: Call) -> Snapshot:
     return Snapshot(call.store, call.name_of(name, UPLOADS))
 
 
-async def _write_values(call: Call, operation: str, action_name: str) -> Told:
+async def _write_values(call: Call, operation: str, action_name: str) -> ConditionValues:
     """Return the condition values that depend on the kind of write."""
     if action_name != "PutObject":
         return write_context(call.headers, creates_object=None)
@@ -189,7 +192,7 @@ async def _write_values(call: Call, operation: str, action_name: str) -> Told:
     return values
 
 
-async def _inherited_values(call: Call) -> Told:
+async def _inherited_values(call: Call) -> ConditionValues:
     """Return the condition values from this upload's CreateMultipartUpload request."""
     attributes = await _upload_of(call).attributes()
     if attributes is None:
@@ -205,7 +208,11 @@ async def _inherited_values(call: Call) -> Told:
 
 
 async def require(
-    call: Call, action: str, location: BucketLocation, target: Snapshot, extra: Told | None = None
+    call: Call,
+    action: str,
+    location: BucketLocation,
+    target: Snapshot,
+    extra: ConditionValues | None = None,
 ) -> AuthorizationResult | None:
     """Authorize `action` on `target`: an object, an upload or, if unnamed, the bucket.
 
@@ -222,12 +229,12 @@ async def require(
     ):
         return None
 
-    def context() -> Told:
+    def context() -> ConditionValues:
         values = {**context_of(call, target.version_id), **(extra or {})}
         # A request for an object cannot choose the prefix of a dynamic large object's listing.
         return {**values, **LISTING_UNKNOWN} if action == LISTING and call.key else values
 
-    result = await authorize(call.store, _asker(call, context), action, location, target)
+    result = await authorize(call.store, _requester(call, context), action, location, target)
     if result.allowed:
         return result
     where = target.where
@@ -245,11 +252,11 @@ async def require(
 async def require_addressed(call: Call, action: str, version_id: bytes | None = None) -> None:
     """Authorize `action` on the addressed object or bucket, raising as `require` does.
 
-    The result is recorded in `call.answers`.
+    The result is recorded in `call.authorizations`.
     """
-    result = await require(call, action, call.place, call.snapshot(version_id))
+    result = await require(call, action, call.location, call.snapshot(version_id))
     if result is not None:
-        call.answers.append(result)
+        call.authorizations.append(result)
 
 
 async def hide_if_missing(call: Call, location: BucketLocation, target: Snapshot) -> None:
@@ -268,23 +275,25 @@ async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> 
     ):
         return True
 
-    def context() -> Told:
+    def context() -> ConditionValues:
         return {**context_of(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
 
     bucket = Snapshot(call.store, where._replace(name=""))
-    return (await authorize(call.store, _asker(call, context), LISTING, location, bucket)).allowed
+    return (
+        await authorize(call.store, _requester(call, context), LISTING, location, bucket)
+    ).allowed
 
 
 async def may(call: Call, action: str, version: bytes | None = None) -> bool:
     """Return True if the caller may perform an action on the addressed object."""
     try:
-        await require(call, action, call.place, call.snapshot(version))
+        await require(call, action, call.location, call.snapshot(version))
     except S3Error:
         return False
     return True
 
 
-def _asker(call: Call, context: Callable[[], Told]) -> AccessRequester:
+def _requester(call: Call, context: Callable[[], ConditionValues]) -> AccessRequester:
     return AccessRequester(call.identity, call.header(b"referer") or "", context, call.accounts)
 
 
@@ -297,7 +306,7 @@ def at_commit(
 
 def reauthorize(call: Call, record: ObjectRecord | None) -> None:
     """Raise AccessDenied unless the request may change this record."""
-    check = at_commit(call.answers)
+    check = at_commit(call.authorizations)
     if check is not None:
         check(record)
 
@@ -308,9 +317,9 @@ def _denied() -> S3Error:
 
 def check_acl_of_new(call: Call, attributes: Mapping[str, str]) -> None:
     """Raise AccessDenied unless the caller may set the ACL of a new object."""
-    if not call.answers:
+    if not call.authorizations:
         return  # The caller's role allows every action in this bucket.
-    write, bucket = call.answers[0].question, call.settings
+    write, bucket = call.authorizations[0].request, call.settings
     verdict = decide(write._replace(action="s3:PutObjectAcl"), bucket, attributes)
     if verdict.allowed:
         return
@@ -340,7 +349,7 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
     values |= authorization.context_of(
         now_us,
         call.peer,
-        is_secure=call.site.startswith("https:"),
+        is_secure=call.base_url.startswith("https:"),
         tls_version=call.tls_version,
         referer=call.header(b"referer"),
         user_agent=call.header(b"user-agent"),
@@ -370,11 +379,11 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
     values |= _lock_conditions(call, now_us)
     if call.identity.account:
         values |= _signature_conditions(call, now_us)
-    values |= call.told
+    values |= call.condition_values
     return values
 
 
-def _signature_conditions(call: Call, now_us: int) -> Told:
+def _signature_conditions(call: Call, now_us: int) -> ConditionValues:
     """Return the condition values for a request's signature.
 
     Older presigned URLs and forms have no signing time, so conditions on the age are undecidable.
@@ -390,7 +399,7 @@ def _signature_conditions(call: Call, now_us: int) -> Told:
     }
 
 
-def _lock_conditions(call: Call, now_us: int) -> Told:
+def _lock_conditions(call: Call, now_us: int) -> ConditionValues:
     """Return the condition values for retention and legal hold headers.
 
     Invalid headers are ignored here and rejected by the handler.

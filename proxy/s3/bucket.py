@@ -205,7 +205,7 @@ async def _configuration(call: Call) -> dict[str, str | None]:
         )
         raise S3Error("IllegalLocationConstraintException", text, fields=fields)
     if region:
-        call.told = {"s3:locationconstraint": (region,)}
+        call.condition_values = {"s3:locationconstraint": (region,)}
     if node.one("Location") is not None or node.one("Bucket") is not None:
         raise S3Error("NotImplemented", "Directory buckets are not supported.")
     tags = node.one("Tags")
@@ -288,10 +288,10 @@ async def put_bucket_lifecycle(call: Call) -> Response:
         lifecycle.ATTRIBUTE: lifecycle.encode_rules(rules),
         lifecycle.MINIMUM_ATTRIBUTE: minimum,
     }
-    await expiration.note(call.env, call.store, call.account, call.bucket)
+    await expiration.register_bucket(call.env, call.store, call.account, call.bucket)
     await call.store.update_container(call.account, call.bucket, change)
     # A lifecycle pass with the old rules may have started, or even finished, since the first note.
-    await expiration.note(call.env, call.store, call.account, call.bucket)
+    await expiration.register_bucket(call.env, call.store, call.account, call.bucket)
     return Response(200, [(lifecycle.MINIMUM_HEADER, minimum or lifecycle.MINIMUM)])
 
 
@@ -333,7 +333,7 @@ async def accept_default(call: Call, operation: str) -> Response:
     return Response(200)
 
 
-async def forget(call: Call, operation: str) -> Response:
+async def delete_unset(call: Call, operation: str) -> Response:
     """Return success for deleting a configuration that was never set."""
     del operation
     await call.store.get_container(call.account, call.bucket)

@@ -35,9 +35,28 @@ class Call:
     """The input of an S3 handler: request data, caller, bucket and store."""
 
     __slots__ = (
-        "_snapshot", "accounts", "answers", "body", "bucket", "classes", "directory", "env",
-        "headers", "identity", "key", "method", "peer", "place", "query", "quotas", "region",
-        "site", "store", "tls_version", "told", "verified",
+        "_snapshot",
+        "accounts",
+        "authorizations",
+        "base_url",
+        "body",
+        "bucket",
+        "classes",
+        "condition_values",
+        "directory",
+        "env",
+        "headers",
+        "identity",
+        "key",
+        "location",
+        "method",
+        "peer",
+        "query",
+        "quotas",
+        "region",
+        "store",
+        "tls_version",
+        "verified",
     )  # fmt: skip
 
     def __init__(
@@ -59,8 +78,8 @@ class Call:
         self.bucket, self.key = target
         self.identity = identity
         self.verified = verified
-        self.place = BucketLocation(identity.account, {})
-        self.answers: list[
+        self.location = BucketLocation(identity.account, {})
+        self.authorizations: list[
             AuthorizationResult
         ] = []  # The permissions granted on the addressed object.
         self._snapshot: Snapshot | None = None
@@ -69,10 +88,10 @@ class Call:
         self.peer = ""  # The client's address.
         self.region = ""
         self.classes: Policies = {}
-        self.site = ""  # The base URL by which the client reached the store.
+        self.base_url = ""  # The base URL by which the client reached the store.
         self.query: Mapping[str, str] = {}
         self.headers: Mapping[bytes, bytes] = {}
-        self.told: Mapping[
+        self.condition_values: Mapping[
             str, Sequence[str]
         ] = {}  # Condition values that do not come from headers.
         self.body = Body(None, 0)
@@ -80,17 +99,17 @@ class Call:
     @property
     def account(self) -> str:
         """The storage account that owns the bucket, or the caller's if there is no bucket."""
-        return self.place.account
+        return self.location.account
 
     @property
     def settings(self) -> Mapping[str, str]:
         """Attributes of the bucket, at most a second old."""
-        return self.place.attributes
+        return self.location.attributes
 
     @property
     def where(self) -> ObjectName:
         """The name of the addressed object."""
-        return ObjectName(self.place.account, self.bucket, self.key)
+        return ObjectName(self.location.account, self.bucket, self.key)
 
     def snapshot(self, version_id: bytes | None = None) -> Snapshot:
         """Return the addressed object or version, read once for authorization and handler."""
@@ -100,7 +119,7 @@ class Call:
 
     def name_of(self, name: str, space: str = OBJECTS) -> ObjectName:
         """Return the name of another record in the same bucket."""
-        return ObjectName(self.place.account, self.bucket, name, space)
+        return ObjectName(self.location.account, self.bucket, name, space)
 
     async def remaining_quota(self, size: int | None, *, part: bool = False) -> int | None:
         """Return the bytes that quotas still allow in the bucket, or None if unlimited.

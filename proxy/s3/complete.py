@@ -82,7 +82,7 @@ async def complete_upload(call: Call) -> Response:
     ]:
         # The upload was already completed with different parts.
         raise no_such_upload(upload_id)
-    return _answer(call, completed.record)
+    return _result_response(call, completed.record)
 
 
 async def _complete(
@@ -331,7 +331,7 @@ async def _compose(
             call.where,
             [(piece, 0, piece.record.size) for piece in pieces],
             draft,
-            check=at_commit(call.answers, None if condition is None else condition.check),
+            check=at_commit(call.authorizations, None if condition is None else condition.check),
             adopt=upload.REPEATED not in attributes,
             request_id=bytes.fromhex(attributes[upload.REQUEST]),
             policy=storage_class.policy_of(attributes, call.classes),
@@ -364,11 +364,11 @@ async def _composed(call: Call, upload_id: str) -> StoredObject | None:
     return None
 
 
-def _answer(call: Call, record: ObjectRecord) -> Response:
+def _result_response(call: Call, record: ObjectRecord) -> Response:
     return xml_response(
         document(
             "CompleteMultipartUploadResult",
-            element("Location", f"{call.site}/{url_encoded(f'{call.bucket}/{call.key}')}"),
+            element("Location", f"{call.base_url}/{url_encoded(f'{call.bucket}/{call.key}')}"),
             element("Bucket", call.bucket),
             echo("Key", call.key),
             element("ETag", f'"{record.etag}"'),

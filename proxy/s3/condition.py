@@ -15,7 +15,7 @@ from typing import NamedTuple
 from proxy.s3.errors import S3Error, invalid_argument
 from store.record import ObjectRecord
 
-_TELLING = (
+_REVEALING = (
     b"if-match",
     b"if-none-match",
     b"x-amz-if-match-size",
@@ -117,7 +117,7 @@ def delete_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
     modified = _text(headers.get(b"x-amz-if-match-last-modified-time"))
     if match is None and size is None and modified is None:
         return None
-    return WriteCondition(match, None, _size(size), _moment(modified))
+    return WriteCondition(match, None, _size(size), _parse_time(modified))
 
 
 def entry_condition(
@@ -129,12 +129,12 @@ def entry_condition(
     """
     if etag is None and size is None and modified is None:
         return None
-    return WriteCondition(etag, None, _size(size), _moment(modified))
+    return WriteCondition(etag, None, _size(size), _parse_time(modified))
 
 
 def reveals_object(headers: Mapping[bytes, bytes]) -> bool:
     """Return True if a conditional write reveals more than the object's existence."""
-    return any(headers.get(name, b"*").strip() != b"*" for name in _TELLING)
+    return any(headers.get(name, b"*").strip() != b"*" for name in _REVEALING)
 
 
 def matches(condition: str, etag: str) -> bool:
@@ -187,7 +187,7 @@ def _size(text: str | None) -> int | None:
     return int(text)
 
 
-def _moment(text: str | None) -> int | None:
+def _parse_time(text: str | None) -> int | None:
     """Parse an HTTP date (header) or ISO 8601 time (document) into seconds."""
     if text is None:
         return None

@@ -32,7 +32,7 @@ class Operation(NamedTuple):
     handle: Callable[[Call, Pairs], Awaitable[Response]]
 
 
-def is_meant(path: str, headers: Mapping[bytes, bytes]) -> bool:
+def is_control_request(path: str, headers: Mapping[bytes, bytes]) -> bool:
     """Return True for an S3 Control request, as opposed to a bucket named v20180820."""
     return ACCOUNT in headers and path.startswith("/v20180820/")
 

@@ -157,25 +157,25 @@ async def _allow_tags(call: Call, source: Source) -> None:
     source_tags = source.record.attributes.get(tagging.ATTRIBUTE)
     if source_tags is None:
         return
-    tagged = source.found if source.large is None else source.large.found
+    tagged = source.stored_object if source.large is None else source.large.manifest_object
     where = tagged.where
     version_id = copy_source(call.header(b"x-amz-copy-source") or "")[2]
-    if version_id is None or where != source.found.where:
+    if version_id is None or where != source.stored_object.where:
         action, version_id = "s3:GetObjectTagging", None
     else:
         action = "s3:GetObjectVersionTagging"
     attributes = await call.store.container_attributes(where.account, where.container)
     location = BucketLocation(where.account, attributes)
     await require(call, action, location, Snapshot(call.store, where, version_id, tagged))
-    request_values = call.told
-    call.told = {**request_values, **request_tag_conditions(source_tags)}
+    request_values = call.condition_values
+    call.condition_values = {**request_values, **request_tag_conditions(source_tags)}
     await require_addressed(call, "s3:PutObjectTagging")
-    call.told = request_values
+    call.condition_values = request_values
 
 
 def source_headers(source: Source) -> list[tuple[str, str]]:
     """Return the header that names the copied version, if the source is versioned."""
-    record = source.found.record
+    record = source.stored_object.record
     if record.versions is None:
         return []
     return [("x-amz-copy-source-version-id", format_version_id(record.version_id))]
@@ -189,7 +189,7 @@ def _check_source(call: Call, source: Source, *, changes: bool) -> None:
             "The specified copy source is larger than the maximum allowable size for a copy "
             f"source: {PUT_BYTES_MAX}",
         )
-    if source.found.where == call.where and not changes:
+    if source.stored_object.where == call.where and not changes:
         raise S3Error(
             "InvalidRequest",
             "This copy request is illegal because it is trying to copy an object to itself "
@@ -206,7 +206,7 @@ def _changes(call: Call, algorithm: Algorithm | None) -> bool:
     is_old = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
     changing = (storage_class.HEADER.encode(), metadata.REDIRECT_HEADER.encode())
     is_told = encryption.is_requested(call) or any(name in call.headers for name in changing)
-    is_bound = default_of(call.place.attributes) is not None
+    is_bound = default_of(call.location.attributes) is not None
     return is_old or is_told or is_bound or algorithm is not None
 
 
@@ -244,10 +244,10 @@ async def _store(
 ) -> StoredObject:
     """Store the copy by referencing the source's blobs, or by streaming if necessary."""
     keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
-    if source.found.where != call.where or source.large is not None or keeps_old_version:
+    if source.stored_object.where != call.where or source.large is not None or keeps_old_version:
         await call.remaining_quota(source.size)
     condition = write_condition(call.headers)
-    check = at_commit(call.answers, None if condition is None else condition.check)
+    check = at_commit(call.authorizations, None if condition is None else condition.check)
     if algorithm is not None:
         stored_checksum = checksum.stored(draft.attributes)
         if stored_checksum is not None and (
@@ -263,10 +263,12 @@ async def _store(
     if source.large is None:
         draft = draft._replace(parts=source.record.parts, expires_s=0)
         return await call.store.copy_object(
-            source.found, call.where, draft, check=check, policy=policy
+            source.stored_object, call.where, draft, check=check, policy=policy
         )
-    is_itself = source.found.where == call.where and source.found.record.versions is None
-    holds = unchanged(source.found.record, check) if is_itself else check
+    is_itself = (
+        source.stored_object.where == call.where and source.stored_object.record.versions is None
+    )
+    holds = unchanged(source.stored_object.record, check) if is_itself else check
     final = draft
 
     def finish(digest: BodyDigest) -> Draft:

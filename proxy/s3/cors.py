@@ -22,7 +22,7 @@ from proxy.s3.xml import Node, document, element, optional
 ATTRIBUTE = "s3:cors"
 RULES_MAX = 100
 # A bucket's record, with all its configurations, is limited to 64 KiB.
-KEPT_BYTES_MAX = 32 * 1024
+STORED_BYTES_MAX = 32 * 1024
 ID_CHARS_MAX = 255
 MAX_AGE_S_MAX = (1 << 31) - 1
 # Each is compared with every header that a rule allows, even for anonymous callers.
@@ -70,7 +70,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return all(any(_matches(pattern, name) for pattern in allowed) for name in question.headers)
 
 
-def question_of(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
+def parse_request(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
     """Return the CORS request described by the headers, or None without an Origin.
 
     For a preflight, the method is the one being requested.
@@ -88,7 +88,7 @@ def question_of(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | No
     )
 
 
-def answer_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[str, str]] | None:
+def response_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[str, str]] | None:
     """Return the CORS response headers of the first matching rule, or None."""
     if len(question.headers) > REQUESTED_HEADERS_MAX:
         return None
@@ -124,9 +124,9 @@ def _matches(pattern: str, text: str) -> bool:
 def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules)
-    if len(text) > KEPT_BYTES_MAX:
+    if len(text) > STORED_BYTES_MAX:
         raise S3Error(
-            "InvalidRequest", f"The CORS rules exceed the limit of {KEPT_BYTES_MAX} bytes."
+            "InvalidRequest", f"The CORS rules exceed the limit of {STORED_BYTES_MAX} bytes."
         )
     return text.decode()
 

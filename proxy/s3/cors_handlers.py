@@ -42,7 +42,7 @@ class CrossOrigin:
 
     async def preflight(self, request: Request, target: Target, account: str) -> Response:
         """Handle a preflight request. Raise AccessForbidden or BadRequest to reject it."""
-        question = cors.question_of(request.method, request.headers)
+        question = cors.parse_request(request.method, request.headers)
         if question is None:
             raise S3Error("BadRequest", "Insufficient information. Origin request header needed.")
         is_complete = b"access-control-request-method" in request.headers
@@ -59,7 +59,7 @@ class CrossOrigin:
             raise S3Error("AccessForbidden", fields=about)
         if not is_complete:
             raise S3Error("BadRequest", "Invalid Access-Control-Request-Method: null")
-        headers = cors.answer_headers(rules, question)
+        headers = cors.response_headers(rules, question)
         if headers is None:
             raise S3Error("AccessForbidden", NOT_ALLOWED, fields=about)
         return Response(200, headers)
@@ -68,7 +68,7 @@ class CrossOrigin:
         self, request: Request, target: Target, account: str
     ) -> Sequence[tuple[str, str]]:
         """Return the CORS headers for a response of any status. This never raises."""
-        question = cors.question_of(request.method, request.headers)
+        question = cors.parse_request(request.method, request.headers)
         if question is None:
             return ()
         try:
@@ -79,7 +79,7 @@ class CrossOrigin:
             return any_origin.ANSWER
         if not rules:
             return ()
-        return cors.answer_headers(rules, question) or (cors.VARY,)
+        return cors.response_headers(rules, question) or (cors.VARY,)
 
     async def _rules(self, bucket: str, account: str) -> Sequence[cors.Rule]:
         """Return the rules of the bucket that the name resolves to for the signer."""

@@ -9,7 +9,7 @@ from core.errors import RingstackError
 from core.http.server import Response
 from proxy.authorization import is_allowed_by_role, write_context
 from proxy.s3 import checksum
-from proxy.s3.authorization import Told, at_commit, require
+from proxy.s3.authorization import ConditionValues, at_commit, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
 from proxy.s3.errors import S3Error, of_failure
@@ -39,7 +39,7 @@ class Outcome(NamedTuple):
 
     entry: Entry
     error: S3Error | None
-    gone: DeleteResult = DeleteResult()
+    result: DeleteResult = DeleteResult()
 
 
 async def delete_objects(call: Call) -> Response:
@@ -140,11 +140,11 @@ async def _authorize(call: Call, entry: Entry, version_id: bytes | None) -> Chec
         actions.append("s3:GetObject" + suffix)
     if version_id is not None and wants_bypass(call):
         actions.append("s3:BypassGovernanceRetention")
-    values: Told = {}
+    values: ConditionValues = {}
     if condition is not None and condition.match is not None:
         values = write_context({b"if-match": condition.match.encode()}, creates_object=None)
     target = Snapshot(call.store, call.name_of(entry.key), version_id)
-    answers = [await require(call, action, call.place, target, values) for action in actions]
+    answers = [await require(call, action, call.location, target, values) for action in actions]
     return at_commit(answers, None if condition is None else condition.check)
 
 

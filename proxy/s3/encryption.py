@@ -19,7 +19,7 @@ from core.errors import PreconditionFailed
 from core.http.server import Response, header_text
 from proxy.encryption import bucket_default
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, name_of, seal_of
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, envelope_of, name_of
 from proxy.encryption.key_wrapper import key_required
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
@@ -53,7 +53,7 @@ DSSE = "aws:kms:dsse"
 CONTEXT_BYTES_MAX = 8192
 KEY_BYTES = 32
 TRIES_MAX = 5
-_NOT_OURS = "Only source objects encrypted with SSE-S3 or SSE-KMS are supported."
+_UNSUPPORTED_SOURCE = "Only source objects encrypted with SSE-S3 or SSE-KMS are supported."
 NOTHING = "NONE"
 
 
@@ -196,7 +196,7 @@ def key_md5(key: bytes) -> str:
 
 def is_requested(call: Call) -> bool:
     """Return True if the request specifies an encryption method."""
-    return isinstance(call.store, EncryptedStore) and call.store.asked.method is not None
+    return isinstance(call.store, EncryptedStore) and call.store.sse_parameters.method is not None
 
 
 # -- Objects --------------------------------------------------------------------------------------
@@ -207,9 +207,9 @@ async def check_source(call: Call, source: StoredObject) -> None:
 
     A missing or superfluous key causes InvalidRequest, and a wrong key causes AccessDenied.
     """
-    sealed = seal_of(source.record.attributes)
+    sealed = envelope_of(source.record.attributes)
     store = call.store
-    key = store.asked.read_key if isinstance(store, EncryptedStore) else b""
+    key = store.sse_parameters.read_key if isinstance(store, EncryptedStore) else b""
     if sealed is None or sealed.kind != CUSTOMER:
         if key:
             raise S3Error(
@@ -227,8 +227,8 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
     Raise InvalidRequest if the request's key differs from the upload's.
     """
     store = call.store
-    sealed = seal_of(upload.record.attributes)
-    has_key = isinstance(store, EncryptedStore) and store.asked.method is not None
+    sealed = envelope_of(upload.record.attributes)
+    has_key = isinstance(store, EncryptedStore) and store.sse_parameters.method is not None
     if sealed is not None and sealed.kind == CUSTOMER and not has_key:
         raise S3Error(
             "InvalidRequest",
@@ -253,10 +253,10 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
 
 def response_headers(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
     """Return an object's encryption response headers. `store` is the request's view."""
-    sealed = seal_of(record.attributes)
+    sealed = envelope_of(record.attributes)
     if sealed is None:
         return []
-    parameters = store.asked if isinstance(store, EncryptedStore) else SseParameters()
+    parameters = store.sse_parameters if isinstance(store, EncryptedStore) else SseParameters()
     if sealed.kind == CUSTOMER:
         key = parameters.read_key if parameters.method is None else parameters.method.customer_key
         headers = [(_CUSTOMER + "algorithm", AES256)]
@@ -291,11 +291,11 @@ async def update_object_encryption(call: Call) -> Response:
     for _ in range(TRIES_MAX):
         record = (await store.get_object(call.where, version_id=version_id)).record
         reauthorize(call, record)
-        sealed = seal_of(record.attributes)
+        sealed = envelope_of(record.attributes)
         if sealed is None or sealed.kind == CUSTOMER:
-            raise S3Error("InvalidRequest", _NOT_OURS)
+            raise S3Error("InvalidRequest", _UNSUPPORTED_SOURCE)
         try:
-            await store.reseal(call.where, method, version_id=version_id, check=check)
+            await store.rewrap(call.where, method, version_id=version_id, check=check)
         except PreconditionFailed:
             continue
         return Response(200)

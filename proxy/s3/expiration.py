@@ -48,17 +48,17 @@ from store.versions import ATTRIBUTE
 
 log = logging.getLogger("ringstack.lifecycle")
 
-ACCOUNT, ROOM = ".lifecycle", "buckets"
-# Attributes of a note: the start of the last complete pass, and the position and start of the
+ACCOUNT, CONTAINER = ".lifecycle", "buckets"
+# Attributes of a marker: the start of the last complete pass, and the position and start of the
 # current pass.
-DONE, PLACE, BEGUN = "s3:done-us", "s3:place", "s3:begun-us"
-# A note younger than this may belong to rules that are still being written.
+DONE, POSITION, STARTED = "s3:done-us", "s3:place", "s3:begun-us"
+# A marker younger than this may belong to rules that are still being written.
 YOUNG_US = 3600 * SECOND_US
 VERSIONS = "versions"  # Processed after the objects.
 PAGE = 1000
-AT_ONCE = 8
-MOVES_AT_ONCE = 2  # Each move holds several stripes in memory.
-LOOK_S = 600.0
+CONCURRENCY = 8
+MOVE_CONCURRENCY = 2  # Each move holds several stripes in memory.
+POLL_S = 600.0
 
 
 class Counts(NamedTuple):
@@ -75,21 +75,21 @@ class Counts(NamedTuple):
         return Counts(*(count + more for count, more in zip(self, other, strict=True)))
 
 
-def _note(account: str, bucket: str) -> ObjectName:
-    return ObjectName(ACCOUNT, ROOM, f"{account}/{bucket}")
+def _marker_name(account: str, bucket: str) -> ObjectName:
+    return ObjectName(ACCOUNT, CONTAINER, f"{account}/{bucket}")
 
 
-async def note(env: Env, store: Store, account: str, bucket: str) -> None:
+async def register_bucket(env: Env, store: Store, account: str, bucket: str) -> None:
     """Record that a bucket is getting new rules, so that its next pass starts soon."""
     draft = Draft("application/x-ringstack-lifecycle", {}, etag=env.random_bytes(16).hex())
     try:
-        await store.put_bytes(_note(account, bucket), b"", draft)
+        await store.put_bytes(_marker_name(account, bucket), b"", draft)
     except NotFound:
-        await store.create_container(ACCOUNT, ROOM, policy=None, change={})
-        await store.put_bytes(_note(account, bucket), b"", draft)
+        await store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
+        await store.put_bytes(_marker_name(account, bucket), b"", draft)
 
 
-async def _at_once(byte_count: int) -> None:
+async def _unthrottled(byte_count: int) -> None:
     del byte_count
 
 
@@ -108,25 +108,25 @@ class Expiration:
         *,
         day_us: int = DAY_US,
         classes: Policies = MappingProxyType({}),
-        take: Callable[[int], Awaitable[None]] = _at_once,
+        take: Callable[[int], Awaitable[None]] = _unthrottled,
     ) -> None:
         self._env = env
         self._store = store
         self._quotas = Quotas(store)
         self._day_us = day_us
         self._classes = classes
-        self._take = take
+        self._throttle = take
         self.done = Counts()
         self._missed = False  # An action in the current bucket failed and must be retried.
 
-    async def run_for_ever(
+    async def run_forever(
         self, is_ours: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
     ) -> None:
         """Run passes periodically while `is_ours` returns True.
 
         `now_us` is a clock that is never ahead.
         """
-        pause_s = min(LOOK_S, self._day_us / SECOND_US / 2)
+        pause_s = min(POLL_S, self._day_us / SECOND_US / 2)
         while True:
             await asyncio.sleep(pause_s * (0.75 + 0.5 * self._env.random()))
             if not is_ours():
@@ -155,22 +155,22 @@ class Expiration:
         while True:
             try:
                 page = await self._store.list_objects(
-                    ACCOUNT, ROOM, ListQuery(marker=marker, limit=PAGE)
+                    ACCOUNT, CONTAINER, ListQuery(marker=marker, limit=PAGE)
                 )
             except NotFound:  # No bucket has ever had rules.
                 return counts
             for row in page.rows:
                 account, _, bucket = row.name.partition("/")
                 try:
-                    counts += await self._see_to(account, bucket, now_us)
+                    counts += await self._process_bucket(account, bucket, now_us)
                 except Exception:  # Continue with the other buckets.
                     log.exception("lifecycle processing of %s failed and will be retried", row.name)
             if not page.truncated or not page.rows:
                 return counts
             marker = page.rows[-1].name
 
-    async def _see_to(self, account: str, bucket: str, now_us: int) -> Counts:
-        where = _note(account, bucket)
+    async def _process_bucket(self, account: str, bucket: str, now_us: int) -> Counts:
+        where = _marker_name(account, bucket)
         try:
             note_record = (await self._store.get_object(where)).record
         except NotFound:
@@ -179,13 +179,13 @@ class Expiration:
         if now_us // self._day_us == int(progress.get(DONE, "0")) // self._day_us:
             return Counts()
         self._missed = False
-        counts, marker = Counts(), progress.get(PLACE, "")
-        begun = progress.get(BEGUN, "0") if marker else str(now_us)
+        counts, marker = Counts(), progress.get(POSITION, "")
+        begun = progress.get(STARTED, "0") if marker else str(now_us)
         for space in (OBJECTS, VERSIONS, UPLOADS):
             while True:
                 rules = await self._rules(account, bucket)
                 if not rules:
-                    await self._forget(account, bucket, now_us)
+                    await self._unregister(account, bucket, now_us)
                     return counts
                 page, more = await self._page(account, bucket, space, marker, rules)
                 counts += await self._end(account, bucket, space, page, rules, now_us)
@@ -196,9 +196,9 @@ class Expiration:
                 marker = page[-1].name
                 # The other spaces restart from the beginning after a crash.
                 if space == OBJECTS:
-                    await self._remember(where, mark, {PLACE: marker, BEGUN: begun})
+                    await self._remember(where, mark, {POSITION: marker, STARTED: begun})
             marker = ""
-        await self._remember(where, mark, {PLACE: "", DONE: begun})
+        await self._remember(where, mark, {POSITION: "", DONE: begun})
         return counts
 
     async def _rules(self, account: str, bucket: str) -> tuple[Rule, ...]:
@@ -209,7 +209,7 @@ class Expiration:
             return ()
         return lifecycle.rules_of(record.attributes)
 
-    async def _forget(self, account: str, bucket: str, now_us: int) -> None:
+    async def _unregister(self, account: str, bucket: str, now_us: int) -> None:
         """Remove the note of a bucket without rules, unless new rules are being set."""
 
         def check(record: ObjectRecord | None) -> None:
@@ -219,9 +219,9 @@ class Expiration:
                 )
 
         with contextlib.suppress(NotFound, PreconditionFailed):
-            await self._store.delete_object(_note(account, bucket), check=check)
+            await self._store.delete_object(_marker_name(account, bucket), check=check)
             if await self._rules(account, bucket):
-                await note(self._env, self._store, account, bucket)
+                await register_bucket(self._env, self._store, account, bucket)
 
     async def _remember(self, where: ObjectName, mark: str, change: dict[str, str]) -> None:
         """Update a note unless it was replaced, because new rules restart the pass."""
@@ -279,16 +279,16 @@ class Expiration:
     ) -> Counts:
         enabled = [rule for rule in rules if rule.enabled]
         if space == UPLOADS:
-            left = [row for row in page if self._is_left(row, enabled, now_us)]
+            left = [row for row in page if self._is_abandoned(row, enabled, now_us)]
             ended = await each(
-                left, lambda row: self._abort(account, bucket, row, now_us), at_once=AT_ONCE
+                left, lambda row: self._abort(account, bucket, row, now_us), at_once=CONCURRENCY
             )
             counts = Counts(uploads=sum(ended))
         elif space == VERSIONS:
             pruned = await each(
                 [row.name for row in page],
                 lambda name: self._prune(account, bucket, name, now_us),
-                at_once=AT_ONCE,
+                at_once=CONCURRENCY,
             )
             counts = sum(pruned, Counts())
         else:
@@ -296,7 +296,7 @@ class Expiration:
             ended = await each(
                 due,
                 lambda name: self._delete(account, bucket, name, now_us),
-                at_once=AT_ONCE,
+                at_once=CONCURRENCY,
             )
             gone = {name for name, is_gone in zip(due, ended, strict=True) if is_gone}
             movable = [
@@ -307,7 +307,7 @@ class Expiration:
             moved = await each(
                 movable,
                 lambda name: self._move(account, bucket, name, now_us),
-                at_once=MOVES_AT_ONCE,
+                at_once=MOVE_CONCURRENCY,
             )
             counts = Counts(objects=sum(ended), moved=sum(moved))
         self.done += counts
@@ -383,7 +383,7 @@ class Expiration:
         name = target_class(record)
         if not name:
             return False
-        await self._take(record.body_size)
+        await self._throttle(record.body_size)
         return await self._put_into(where, name, target_class)
 
     async def _put_into(
@@ -421,7 +421,7 @@ class Expiration:
 
         def choose(versions: Sequence[ObjectRecord]) -> Sequence[ObjectRecord]:
             all_versions[:] = versions
-            return lifecycle.over(rules, key, versions, now_us, self._day_us)
+            return lifecycle.expired_versions(rules, key, versions, now_us, self._day_us)
 
         try:
             gone = await self._store.prune_versions(where, choose)
@@ -440,7 +440,7 @@ class Expiration:
             def target_class(record: ObjectRecord, name: str = name, before: str = before) -> str:
                 return name if storage_class.class_of(record.attributes) == before else ""
 
-            await self._take(version.body_size)
+            await self._throttle(version.body_size)
             count += await self._put_into(where, name, target_class, version.version_id)
         return Counts(versions=len(gone), moved=count)
 
@@ -455,7 +455,7 @@ class Expiration:
         self._missed = True
         return False
 
-    def _is_left(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
+    def _is_abandoned(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
         """Return True if an upload is old enough to be aborted."""
         key, _ = upload.split_name(row.name)
         if row.summary is None:
@@ -470,7 +470,7 @@ class Expiration:
     async def _abort(self, account: str, bucket: str, row: ObjectRow, now_us: int) -> bool:
         """Abort an upload as its owner if a rule still requires it. Return True if done."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
-        if not self._is_left(row, rules, now_us):
+        if not self._is_abandoned(row, rules, now_us):
             return False
         key, upload_id = upload.split_name(row.name)
         nobody = cast("Verified", None)  # No body is read, so no signature is needed.

@@ -28,7 +28,7 @@ MOVED_BYTES_MIN = 128 * 1024  # Applies unless the rule has its own size filter.
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 # The rules are part of the bucket's record, which every request reads.
-KEPT_CHARS_MAX = 64 * 1024
+STORED_CHARS_MAX = 64 * 1024
 
 
 class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -145,7 +145,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return bool(self.markers) or (end_us is not None and end_us <= now_us)
 
 
-def over(
+def expired_versions(
     rules: Sequence[Rule], key: str, versions: Sequence[ObjectRecord], now_us: int, day_us: int
 ) -> list[ObjectRecord]:
     """Return the expired versions among an object's `versions` (newest first).
@@ -262,10 +262,10 @@ def minimum_of_header(value: str | None) -> str | None:
 def encode_rules(rules: Sequence[Rule]) -> str:
     """Encode rules as a bucket attribute. Raise InvalidRequest if they are too long."""
     text = msgspec.json.encode(rules).decode()
-    if len(text) > KEPT_CHARS_MAX:
+    if len(text) > STORED_CHARS_MAX:
         raise S3Error(
             "InvalidRequest",
-            f"The lifecycle rules exceed the limit of {KEPT_CHARS_MAX} characters.",
+            f"The lifecycle rules exceed the limit of {STORED_CHARS_MAX} characters.",
         )
     return text
 

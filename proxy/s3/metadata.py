@@ -30,14 +30,14 @@ REDIRECT = "s3:website-redirect"
 REDIRECT_HEADER = "x-amz-website-redirect-location"
 REDIRECT_BYTES_MAX = 2048
 _META = b"x-amz-meta-"
-_KEPT = {
+_STORED_HEADERS = {
     b"cache-control": "header:cache-control",
     b"content-disposition": "header:content-disposition",
     b"content-encoding": "header:content-encoding",
     b"content-language": "header:content-language",
     b"expires": "header:expires",
 }
-_SHOWN = {
+_RESPONSE_HEADERS = {
     "header:cache-control": "Cache-Control",
     "header:content-disposition": "Content-Disposition",
     "header:content-encoding": "Content-Encoding",
@@ -75,8 +75,8 @@ def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str
             _check_name(header_text(name))
             meta_bytes += len(name) - len(_META) + len(value)
             result["meta:" + header_text(name[len(_META) :])] = header_text(value)
-        elif name in _KEPT:
-            result[_KEPT[name]] = header_text(value)
+        elif name in _STORED_HEADERS:
+            result[_STORED_HEADERS[name]] = header_text(value)
     if meta_bytes > METADATA_BYTES_MAX:
         raise S3Error(
             "MetadataTooLarge",
@@ -132,8 +132,8 @@ def response_headers(record: ObjectRecord) -> list[tuple[str, str]]:
     for key, value in record.attributes.items():
         if key.startswith("meta:"):
             result.append(("x-amz-meta-" + key[5:], value))
-        elif key in _SHOWN:
-            result.append((_SHOWN[key], value))
+        elif key in _RESPONSE_HEADERS:
+            result.append((_RESPONSE_HEADERS[key], value))
         elif key == REDIRECT:
             result.append((REDIRECT_HEADER, value))
     return result

@@ -232,7 +232,7 @@ async def _store_copy(
     )
     if source.large is None and policy is None:
         draft = Draft(kind, {}, etag=_part_etag(source, span), part_of=of.where)
-        return await call.store.compose_object(where, [(source.found, *span)], draft)
+        return await call.store.compose_object(where, [(source.stored_object, *span)], draft)
 
     def finish(digest: BodyDigest) -> Draft:
         if digest.size != span.length:
@@ -251,7 +251,7 @@ def _part_etag(source: Source, span: Span) -> str:
     # An MD5 also has 32 hexadecimal digits.
     if span.length == source.size and upload.is_id(etag):
         return etag
-    fingerprint = source.found.version + f":{span.start}:{span.length}:{etag}".encode()
+    fingerprint = source.stored_object.version + f":{span.start}:{span.length}:{etag}".encode()
     return hashlib.md5(fingerprint, usedforsecurity=False).hexdigest()
 
 

@@ -21,7 +21,7 @@ from store.concurrent import each
 from store.record import UPLOADS, ListQuery, ObjectRow
 
 
-def _people(call: Call, attributes: Mapping[str, str]) -> str:
+def _initiator_and_owner(call: Call, attributes: Mapping[str, str]) -> str:
     """Render the Initiator and Owner elements of an upload with these attributes."""
     account = ownership.initiator_of(call.account, attributes)
     name = optional("DisplayName", attributes.get(upload.INITIATOR_NAME, ""))
@@ -56,7 +56,7 @@ async def list_parts(call: Call) -> Response:
             element("Bucket", call.bucket),
             echo("Key", call.key),
             element("UploadId", query["uploadId"]),
-            _people(call, attributes),
+            _initiator_and_owner(call, attributes),
             element("StorageClass", class_of(attributes)),
             element("PartNumberMarker", marker),
             element("NextPartNumberMarker", page[-1].number if page else marker),
@@ -157,7 +157,7 @@ async def list_uploads(call: Call) -> Response:
 
 def _upload(call: Call, row: Row, form: Form, attributes: Mapping[str, str]) -> str:
     fields = form.element("Key", row.key) + element("UploadId", row.upload_id)
-    fields += _people(call, attributes)
+    fields += _initiator_and_owner(call, attributes)
     return (
         f"<Upload>{fields}{element('StorageClass', row.storage_class)}"
         f"{element('Initiated', xml_date(row.initiated_us))}</Upload>"

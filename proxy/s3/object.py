@@ -72,12 +72,12 @@ async def _read(call: Call, *, with_body: bool) -> Response:
         count = tagging.count(record.attributes[tagging.ATTRIBUTE])
         headers.append(("x-amz-tagging-count", str(count)))
     headers += (("ETag", etag), ("Last-Modified", modified), ("Accept-Ranges", "bytes"))
-    headers += headers_of(call, source.found.record)
+    headers += headers_of(call, source.stored_object.record)
     if "versionId" not in query:
         headers += expiration_of(call.settings, call.key, record)
     headers += encryption.response_headers(call.store, record)
     if object_lock.BUCKET in call.settings:
-        headers += await lock_enforcement.headers_of(call, source.found.record)
+        headers += await lock_enforcement.headers_of(call, source.stored_object.record)
     if query:
         _override(call, headers)
     span, part = _selection(call, source, headers)
@@ -91,7 +91,7 @@ async def _read(call: Call, *, with_body: bool) -> Response:
             headers.append(("Content-Range", span.content_range(source.size)))
     if not with_body or not length:
         return Response(status, headers, length=length)
-    inline = source.found.inline
+    inline = source.stored_object.inline
     # Otherwise the body is stored in blobs or could not be decrypted.
     if source.large is None and len(inline) == source.size:
         body = inline if length == len(inline) else inline[start : start + length]
@@ -225,7 +225,7 @@ async def put_object(call: Call) -> Response:
         call.where,
         payload.stream(),
         finish,
-        check=at_commit(call.answers, None if condition is None else condition.check),
+        check=at_commit(call.authorizations, None if condition is None else condition.check),
         policy=storage_class.policy_of(attributes, call.classes),
     )
     response_headers = [
@@ -247,7 +247,7 @@ async def delete_object(call: Call) -> Response:
     condition = delete_condition(call.headers)
     version_id = version_of(call.query)
     bypass = version_id is not None and await may_bypass(call, version_id)
-    check = at_commit(call.answers, None if condition is None else condition.check)
+    check = at_commit(call.authorizations, None if condition is None else condition.check)
     outcome = await delete_object_or_version(call, call.key, version_id, check, bypass=bypass)
     headers: list[tuple[str, str]] = []
     if outcome.version_id is not None:

@@ -15,7 +15,7 @@ from core.env import Env
 from core.http.server import Body, Response
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorization import write_context
-from proxy.caller import NOBODY, Identity, KeyOf
+from proxy.caller import ANONYMOUS_IDENTITY, Identity, KeyOf
 from proxy.s3 import (
     access,
     acl,
@@ -66,7 +66,7 @@ def is_form(headers: Mapping[bytes, bytes]) -> bool:
     return headers.get(b"content-type", b"").lower().startswith(b"multipart/form-data")
 
 
-async def refuse_signed(call: Call) -> Response:
+async def reject_signed(call: Call) -> Response:
     """Reject a POST to a bucket with signed headers.
 
     A form upload carries its signature in the form instead.
@@ -82,7 +82,7 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     form = Form(boundary_of(content_type))
     first = await _read_fields(upload.body, form)
     fields = form.fields
-    rules, identity = await _proven(upload, fields)
+    rules, identity = await _verify_form(upload, fields)
     key = _key(form)
     if rules is not None:
         rules.check({**fields, "key": key, "bucket": upload.bucket}, upload.env.wall_us() / 1e6)
@@ -99,7 +99,7 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     written = await _store(
         call, form, first, length=None if rules is None else rules.length, draft=draft
     )
-    return _answer(call, fields, key, written)
+    return _success_response(call, fields, key, written)
 
 
 def _set_condition_values(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
@@ -109,23 +109,26 @@ def _set_condition_values(call: Call, headers: Mapping[bytes, bytes], draft: Dra
         of_s3[acl.CANNED_HEADER] = headers[b"acl"]
     call.headers = {**call.headers, **of_s3}
     tags = request_tag_conditions(draft.attributes.get(tagging.ATTRIBUTE, ""))
-    call.told = {**tags, **write_context({}, creates_object=True)}
+    call.condition_values = {**tags, **write_context({}, creates_object=True)}
     if call.identity.account:
         stamp = parse_time(headers.get(b"x-amz-date", b"").decode())
         age = UNKNOWN if stamp is None else str(call.env.wall_us() // 1000 - stamp * 1000)
         version = "AWS" if b"awsaccesskeyid" in headers else "AWS4-HMAC-SHA256"
         signature = {"authtype": "POST", "signatureage": age, "signatureversion": version}
-        call.told = {**call.told, **{f"s3:{name}": (value,) for name, value in signature.items()}}
+        call.condition_values = {
+            **call.condition_values,
+            **{f"s3:{name}": (value,) for name, value in signature.items()},
+        }
 
 
-async def _proven(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | None, Identity]:
+async def _verify_form(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | None, Identity]:
     """Verify a form's signature, and return its policy and signer.
 
     An unsigned form yields no policy and the anonymous caller. Raise AccessDenied on failure.
     """
     access = post_policy.access_key_of(fields)
     if not access and "policy" not in fields:
-        return None, NOBODY
+        return None, ANONYMOUS_IDENTITY
     signer = await upload.key_of(access, fields.get("x-amz-security-token", ""))
     signed = post_policy.verify(
         fields, secret=signer.secret if signer else None, region=upload.region
@@ -221,7 +224,7 @@ async def _store(
     stream = _file(call.body, form, first, size_max=size_max, hasher=hasher)
     lies_in = storage_class.policy_of(draft.attributes, call.classes)
     return await call.store.put_object(
-        call.where, stream, finish, check=at_commit(call.answers), policy=lies_in
+        call.where, stream, finish, check=at_commit(call.authorizations), policy=lies_in
     )
 
 
@@ -270,10 +273,12 @@ async def _file(
     form.finish()
 
 
-def _answer(call: Call, fields: Mapping[str, str], key: str, written: StoredObject) -> Response:
+def _success_response(
+    call: Call, fields: Mapping[str, str], key: str, written: StoredObject
+) -> Response:
     """Build the response for success_action_redirect or success_action_status."""
     etag = f'"{written.record.etag}"'
-    location = f"{call.site}/{url_encoded(f'{call.bucket}/{key}')}"
+    location = f"{call.base_url}/{url_encoded(f'{call.bucket}/{key}')}"
     redirect = fields.get("success_action_redirect") or fields.get("redirect")
     if redirect and _is_url(redirect):
         mark = "&" if urlsplit(redirect).query else "?"

@@ -25,7 +25,7 @@ from store.record import ObjectRecord, StoredObject
 class Source:
     """A readable object, with links and manifests resolved. `size` is in bytes."""
 
-    __slots__ = ("etag", "found", "large", "record", "size", "store")
+    __slots__ = ("etag", "large", "record", "size", "store", "stored_object")
 
     def __init__(
         self,
@@ -34,10 +34,10 @@ class Source:
         large_object: large_objects.LargeObject | None,
     ) -> None:
         self.store = store
-        self.found = stored_object
+        self.stored_object = stored_object
         # A link shows its target's record.
         self.record: ObjectRecord = (
-            stored_object.record if large_object is None else large_object.found.record
+            stored_object.record if large_object is None else large_object.manifest_object.record
         )
         self.large = large_object
         self.size = stored_object.record.size if large_object is None else large_object.size
@@ -47,7 +47,7 @@ class Source:
         """Stream bytes [start, start+length)."""
         if self.large is not None:
             return self.large.read(start, length)
-        return self.store.read(self.found, start, length)
+        return self.store.read(self.stored_object, start, length)
 
 
 async def open_source(call: Call, snapshot: Snapshot) -> Source:
@@ -76,7 +76,7 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
     except Conflict as error:
         raise S3Error("OperationAborted", error.message) from None
     await encryption.check_source(
-        call, stored_object if large_object is None else large_object.found
+        call, stored_object if large_object is None else large_object.manifest_object
     )
     return Source(call.store, stored_object, large_object)
 

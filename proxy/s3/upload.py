@@ -51,7 +51,7 @@ INHERITED_HEADERS = (
 )  # fmt: skip
 ID_DIGITS = 32
 PART_BYTES_MIN = 5 * 1024 * 1024
-_OWN = frozenset(
+_UPLOAD_ATTRIBUTES = frozenset(
     {
         STATE,
         CHOSEN,
@@ -194,7 +194,9 @@ def state_of(record: ObjectRecord) -> str:
 
 def final_attributes(record: ObjectRecord, upload_id: str) -> dict[str, str]:
     """Return the final object's attributes, without its checksum."""
-    object_attributes = {key: value for key, value in record.attributes.items() if key not in _OWN}
+    object_attributes = {
+        key: value for key, value in record.attributes.items() if key not in _UPLOAD_ATTRIBUTES
+    }
     return {**object_attributes, UPLOAD_ID: upload_id}
 
 

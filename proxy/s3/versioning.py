@@ -17,7 +17,7 @@ from store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, Versi
 from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 _STATES = {"Enabled": ENABLED, "Suspended": SUSPENDED}
-_SHOWN = {state: text for text, state in _STATES.items()}
+_STATE_NAMES = {state: text for text, state in _STATES.items()}
 
 
 def parse_version_id(text: str) -> bytes:
@@ -71,7 +71,7 @@ def marker_headers(marker: ObjectRecord) -> Headers:
 async def get_bucket_versioning(call: Call) -> Response:
     """Handle GetBucketVersioning. A bucket that was never versioned has no status."""
     record = await call.store.get_container(call.account, call.bucket)
-    state = _SHOWN.get(record.attributes.get(ATTRIBUTE, ""))
+    state = _STATE_NAMES.get(record.attributes.get(ATTRIBUTE, ""))
     status = "" if state is None else element("Status", state)
     return xml_response(document("VersioningConfiguration", status))
 

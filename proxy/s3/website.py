@@ -23,7 +23,7 @@ from proxy.s3.xml import Node, document, element
 ATTRIBUTE = "s3:website"
 RULES_MAX = 50
 # A bucket's record, with all its configurations, is limited to 64 KiB.
-KEPT_BYTES_MAX = 32 * 1024
+STORED_BYTES_MAX = 32 * 1024
 REDIRECTS = frozenset({301, 302, 303, 304, 305, 307, 308})
 MOVED = 301
 PATH_SAFE = "/-._~!$&'()*+,;=:@"
@@ -126,10 +126,10 @@ def _facts(error: S3Error, ids: Sequence[tuple[str, str]]) -> str:
 def encode_website(website: Website) -> str:
     """Encode a configuration as a bucket attribute. Raise InvalidRequest if too long."""
     text = msgspec.json.encode(website)
-    if len(text) > KEPT_BYTES_MAX:
+    if len(text) > STORED_BYTES_MAX:
         raise S3Error(
             "InvalidRequest",
-            f"The website configuration exceeds the limit of {KEPT_BYTES_MAX} bytes.",
+            f"The website configuration exceeds the limit of {STORED_BYTES_MAX} bytes.",
         )
     return text.decode()
 

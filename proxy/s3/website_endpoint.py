@@ -15,7 +15,7 @@ from urllib.parse import quote
 from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
 from proxy.bucket_directory import BucketLocation, Directory
-from proxy.caller import NOBODY, Identity
+from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.s3 import metadata, website
 from proxy.s3 import object as object_
 from proxy.s3.authorization import require_addressed
@@ -26,7 +26,7 @@ from proxy.s3.route import Target, decoded
 from proxy.s3.sigv4 import Verified, unsigned
 from proxy.s3.source import Primed
 from proxy.s3.website import Redirect, Website
-from proxy.traffic import PLACE
+from proxy.traffic import BUCKET_CONTEXT_KEY
 
 log = logging.getLogger("ringstack.s3")
 
@@ -45,7 +45,7 @@ class Site(NamedTuple):
     """The bucket and website configuration that a request addresses."""
 
     name: str
-    place: BucketLocation
+    location: BucketLocation
     website: Website
 
 
@@ -70,7 +70,7 @@ class WebsiteEndpoint:
         suffix = next((suffix for suffix in self._suffixes if host.endswith(suffix)), "")
         return host.removesuffix(suffix) if suffix else ""
 
-    async def answer(
+    async def respond(
         self, request: Request, bucket: str, ids: Sequence[tuple[str, str]]
     ) -> Response:
         """Return a page, redirect or error page. `ids` identifies the request in errors."""
@@ -78,24 +78,24 @@ class WebsiteEndpoint:
         try:
             if request.method == "OPTIONS":
                 return await self._cross_origin.preflight(request, target, "")
-            response = await self._answer(request, bucket, ids)
+            response = await self._serve(request, bucket, ids)
         except RingstackError as error:
-            response = _refuse(request, of_failure(error), ids)
+            response = _error_response(request, of_failure(error), ids)
         except Exception:
             log.exception("%s %s of website %s failed", request.method, request.path, bucket)
-            response = _refuse(request, S3Error("InternalError"), ids)
+            response = _error_response(request, S3Error("InternalError"), ids)
         if b"origin" in request.headers:
             response.headers += await self._cross_origin.headers(request, target, "")
         return response
 
-    async def _answer(
+    async def _serve(
         self, request: Request, bucket: str, ids: Sequence[tuple[str, str]]
     ) -> Response:
         if request.method not in READS:
             about = (("Method", request.method), ("ResourceType", "OBJECT"))
             raise S3Error("MethodNotAllowed", fields=about)
         site = await self._site(bucket)
-        request.context[PLACE] = site.place.account, site.name
+        request.context[BUCKET_CONTEXT_KEY] = site.location.account, site.name
         key = decoded(request.path[1:])
         everything, rule = site.website.everything, site.website.rule_for(key)
         if everything is not None:
@@ -162,8 +162,8 @@ class WebsiteEndpoint:
 
     async def _allowed(self, request: Request, site: Site, key: str) -> Call:
         """Return the `Call` for an anonymous GetObject, or raise AccessDenied."""
-        call = self._call_of(request, Target(site.name, key), NOBODY, unsigned({}))
-        call.place = site.place
+        call = self._call_of(request, Target(site.name, key), ANONYMOUS_IDENTITY, unsigned({}))
+        call.location = site.location
         await require_addressed(call, "s3:GetObject")
         return call
 
@@ -186,7 +186,7 @@ class WebsiteEndpoint:
             second = of_failure(failure)
             if second.code == "NoSuchKey":
                 second = S3Error("NoSuchKey", fields=(("Key", key),))
-            return _refuse(request, error, ids, second)
+            return _error_response(request, error, ids, second)
         if response.status == 200:
             response.status = error.status
             response.headers += _codes(error)
@@ -205,7 +205,7 @@ def _codes(error: S3Error) -> list[tuple[str, str]]:
     return headers
 
 
-def _refuse(
+def _error_response(
     request: Request, error: S3Error, ids: Sequence[tuple[str, str]], second: S3Error | None = None
 ) -> Response:
     headers = [HTML, *_codes(error)]

@@ -31,7 +31,7 @@ async def get(call: Call) -> Response:
     if call.method == "HEAD":
         return nothing(headers)
     page = await call.store.list_containers(call.account, query)
-    entries = listing.container_entries(page.rows, call.site.policy_name)
+    entries = listing.container_entries(page.rows, call.context.policy_name)
     body = listing.render("account", call.account, entries, content_type)
     return Response(200, headers, body) if body else nothing(headers)
 
@@ -63,8 +63,8 @@ async def policy_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]
     if not info.container_count or info.container_count > POLICY_SCAN_MAX:
         return []
     headers: list[tuple[str, str]] = []
-    for policy_id, totals in (await call.site.quotas.policy_totals(info)).items():
-        prefix = f"X-Account-Storage-Policy-{call.site.policy_name(policy_id).title()}-"
+    for policy_id, totals in (await call.context.quotas.policy_totals(info)).items():
+        prefix = f"X-Account-Storage-Policy-{call.context.policy_name(policy_id).title()}-"
         names = ("Container-Count", "Object-Count", "Bytes-Used")
         headers += [(prefix + n, str(v)) for n, v in zip(names, totals, strict=True)]
     return headers
@@ -88,7 +88,7 @@ async def post(call: Call) -> Response:
     if change:
         metadata.check_merged(await call.store.account_attributes(call.account), change)
     await call.store.update_account(call.account, change)
-    call.site.quotas.forget(call.account)
+    call.context.quotas.invalidate(call.account)
     return Response(204, [HTML])
 
 

@@ -35,7 +35,7 @@ from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
 from proxy.swift.query import parse_query
-from proxy.traffic import PLACE
+from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.contract import Store
 
 log = logging.getLogger("ringstack.swift")
@@ -81,7 +81,7 @@ def is_bulk(call: Call) -> bool:
     )
 
 
-class SwiftFront:
+class SwiftApi:
     """Handler for /v1/..., /auth/..., /info and /healthcheck.
 
     The health check reports the result of `is_useful`.
@@ -95,8 +95,8 @@ class SwiftFront:
         *,
         is_useful: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._site = SwiftContext(store, env, gate)
-        self._authority = SwiftAuth(self._site, gate)
+        self._context = SwiftContext(store, env, gate)
+        self._auth = SwiftAuth(self._context, gate)
         self._is_useful = is_useful
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 
@@ -116,7 +116,7 @@ class SwiftFront:
         return response
 
     def _transaction(self) -> str:
-        env = self._site.env
+        env = self._context.env
         return f"tx{env.random_bytes(11).hex()[:21]}-{env.wall_us() // 1_000_000:010x}"
 
     async def _route(self, request: Request) -> Response:
@@ -124,7 +124,7 @@ class SwiftFront:
         if path.startswith(("/v1/", "/v1.0/")):
             return await self._storage(request)
         if path in LOGIN_PATHS or path.rstrip("/") in LOGIN_PATHS:
-            return await self._authority.login(request)
+            return await self._auth.login(request)
         if path == "/info":
             return self._about(request)
         if path == "/healthcheck":
@@ -136,7 +136,7 @@ class SwiftFront:
         raise SwiftError(404)
 
     async def _storage(self, request: Request) -> Response:
-        call = Call(self._site, request, parse_path(request.path), parse_query(request.query))
+        call = Call(self._context, request, parse_path(request.path), parse_query(request.query))
         table = OBJECT if call.name else CONTAINER if call.container else ACCOUNT
         if request.method == "OPTIONS":
             return await cors.options(call, table)
@@ -161,14 +161,14 @@ class SwiftFront:
         is_temporary = call.params and tempurl.is_temporary(call.params)
         if not is_temporary and formpost.is_form(call):
             return await formpost.serve(call)
-        call.request.context[PLACE] = call.account, call.container
+        call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
         if is_temporary:
             return await tempurl_handler.serve(call, handler)
-        await self._authority.identify(call)
+        await self._auth.identify(call)
         if call.params and is_bulk(call):
             if call.identity is None or call.identity.account != call.account:
                 # The status of a bulk request does not show which items were denied.
-                del call.request.context[PLACE]
+                del call.request.context[BUCKET_CONTEXT_KEY]
             return await bulk.handle(call)
         if handler is None:
             await authorise(call)

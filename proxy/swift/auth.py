@@ -31,7 +31,7 @@ from proxy.authorization import (
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import NOBODY, Identity
+from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.large_objects import Permit
 from proxy.snapshot import Snapshot
 from proxy.swift import account_acl, settings
@@ -59,9 +59,9 @@ def unauthorized(account: str) -> SwiftError:
 class SwiftAuth:
     """Handler for logins and token verification."""
 
-    def __init__(self, site: SwiftContext, gate: Authenticator) -> None:
-        self._site = site
-        self._gate = gate
+    def __init__(self, context: SwiftContext, gate: Authenticator) -> None:
+        self._context = context
+        self._authenticator = gate
 
     # -- Login ------------------------------------------------------------------------------------
 
@@ -74,10 +74,10 @@ class SwiftAuth:
             return status_page(405, [("Allow", "GET")])
         user = request.header("x-auth-user") or request.header("x-storage-user") or ""
         key = request.header("x-auth-key") or request.header("x-storage-pass") or ""
-        login = await self._gate.login(user, key, request.peer)
+        login = await self._authenticator.login(user, key, request.peer)
         if login is None:
             raise unauthorized("unknown")
-        life_s = (login.expires_us - self._site.env.wall_us()) // 1_000_000
+        life_s = (login.expires_us - self._context.env.wall_us()) // 1_000_000
         url = f"{request.site}/v1/{quoted(login.identity.account)}"
         return Response(
             200,
@@ -99,7 +99,7 @@ class SwiftAuth:
         if raw is None:
             return
         try:
-            call.identity = await self._gate.identify(raw.decode("latin-1"))
+            call.identity = await self._authenticator.identify(raw.decode("latin-1"))
             if call.identity.covers is not None:
                 require_covered(call, call.where, call.method)
         except Refused:
@@ -206,7 +206,7 @@ async def account_grant(call: Call, account: str) -> account_acl.Grant:
         stored = (await call.store.account_attributes(account)).get(account_acl.ATTRIBUTE)
         lists = account_acl.lists_of(stored) if stored else {}
         listed = {name for names in lists.values() for name in names}
-        groups = await groups_in(call.identity, call.site.accounts, account, listed)
+        groups = await groups_in(call.identity, call.context.accounts, account, listed)
         call.grants[account] = account_acl.grant_of(lists, groups)
     return call.grants[account]
 
@@ -259,7 +259,7 @@ def action_of(target: Snapshot, method: str) -> str:
 
 def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
     """Return a write condition that re-checks permissions and then runs `check`."""
-    answers = call.answers.get(where)
+    answers = call.authorizations.get(where)
     return with_reauthorization(answers, check, lambda: denied(call)) if answers else check
 
 
@@ -306,7 +306,7 @@ async def _authorise_change(call: Call) -> None:
         return
     required_actions = settings.actions_of(call.headers)
     if not await _may_in_account(call, call.account, write=True):
-        if not required_actions or settings.OPENING in required_actions:
+        if not required_actions or settings.GRANT_ACCESS_ACTION in required_actions:
             raise denied(call)
         call.shares = True
     for action in required_actions:
@@ -331,7 +331,7 @@ async def _require_until_commit(
 ) -> None:
     answers = await _require(call, action, target, conditions)
     if pending := [result for result in answers if result.depends_on_object]:
-        call.answers.setdefault(target.where, []).extend(pending)
+        call.authorizations.setdefault(target.where, []).extend(pending)
 
 
 async def _require(
@@ -366,7 +366,7 @@ async def _require(
             identity,
             call.header(b"referer") or "",
             lambda: {**_context(call, action, target), **(conditions or {})},
-            call.site.accounts,
+            call.context.accounts,
         )
         return await authorize(call.store, requester, action, location, target)
 
@@ -377,7 +377,7 @@ async def _require(
     )
     if result.allowed:
         return [result]
-    if may and not result.verdict.final:
+    if may and not result.decision.final:
         as_member = await authorize_as(member)
         if as_member.allowed:
             return [result._replace(by_fallback=True), as_member]
@@ -386,7 +386,7 @@ async def _require(
 
 def _effective_identity(call: Call, account: str) -> Identity:
     """Return the caller's identity, with admin rights only for project accounts."""
-    identity = call.identity or NOBODY
+    identity = call.identity or ANONYMOUS_IDENTITY
     return identity if account.startswith(ACCOUNT_PREFIX) else identity._replace(admin=False)
 
 

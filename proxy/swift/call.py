@@ -53,8 +53,9 @@ class Call:
     __slots__ = (
         "_snapshot",
         "account",
-        "answers",
+        "authorizations",
         "container",
+        "context",
         "env",
         "grants",
         "headers",
@@ -69,16 +70,15 @@ class Call:
         "settings",
         "shares",
         "signed_prefix",
-        "site",
         "store",
     )
 
     def __init__(
-        self, site: SwiftContext, request: Request, target: Target, params: Mapping[str, str]
+        self, context: SwiftContext, request: Request, target: Target, params: Mapping[str, str]
     ) -> None:
-        self.site = site
-        self.store = site.store
-        self.env = site.env
+        self.context = context
+        self.store = context.store
+        self.env = context.env
         self.request = request
         self.method = request.method
         self.headers = request.headers
@@ -96,9 +96,9 @@ class Call:
         self.settings: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # Cached account ACL grants for the caller.
         # Permissions to check again when a change of the object commits.
-        self.answers: dict[ObjectName, list[AuthorizationResult]] = {}
+        self.authorizations: dict[ObjectName, list[AuthorizationResult]] = {}
         self._snapshot: Snapshot | None = None
-        self.now_us = site.env.wall_us()
+        self.now_us = context.env.wall_us()
 
     @property
     def where(self) -> ObjectName:

@@ -84,7 +84,7 @@ def range_applies(headers: Mapping[bytes, bytes], etags: tuple[str, ...], modifi
     return plain_etag(text) in etags
 
 
-def refuse_put_tags(headers: Mapping[bytes, bytes]) -> None:
+def check_put_if_none_match(headers: Mapping[bytes, bytes]) -> None:
     """Raise 400 if a PUT's If-None-Match is not `*`, as the Swift API requires."""
     value = headers.get(b"if-none-match")
     if value is not None and "*" not in tags_of(value):
@@ -100,7 +100,7 @@ def write_check(headers: Mapping[bytes, bytes]) -> Check | None:
     match = headers.get(b"if-match")
     if none_match is None and match is None:
         return None
-    refuse_put_tags(headers)
+    check_put_if_none_match(headers)
 
     def check(current: ObjectRecord | None) -> None:
         if none_match is not None and current is not None:

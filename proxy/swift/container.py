@@ -111,7 +111,7 @@ def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
         ("X-Timestamp", x_timestamp(record.created_us)),
         ("X-Put-Timestamp", x_timestamp(record.modified_us)),
         ("Last-Modified", http_date(record.modified_us)),
-        ("X-Storage-Policy", call.site.policy_name(record.policy)),
+        ("X-Storage-Policy", call.context.policy_name(record.policy)),
         ("Accept-Ranges", "bytes"),
     ]
     headers += metadata.meta_headers("container", record.attributes)
@@ -182,7 +182,7 @@ async def put(call: Call) -> Response:
         if error.code == "ContainerExists":
             raise SwiftError(412) from None
         record = await call.store.get_container(call.account, call.container)
-        existing = call.site.policy_name(record.policy)
+        existing = call.context.policy_name(record.policy)
         raise SwiftError(
             409,
             f"Storage Policy specified does not match the existing one {existing!r}",
@@ -192,7 +192,7 @@ async def put(call: Call) -> Response:
         if error.code != "NoSuchPolicy":
             raise
         raise SwiftError(400, f"Invalid X-Storage-Policy '{policy}'") from None
-    call.site.quotas.forget(call.account, call.container)
+    call.context.quotas.invalidate(call.account, call.container)
     return Response(201 if new else 202, [HTML])
 
 
@@ -201,7 +201,7 @@ async def post(call: Call) -> Response:
     change = change_of(headers_of(call))
     await _check_merged(call, change)
     await call.store.update_container(call.account, call.container, change)
-    call.site.quotas.forget(call.account, call.container)
+    call.context.quotas.invalidate(call.account, call.container)
     return Response(204, [HTML])
 
 

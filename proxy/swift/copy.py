@@ -54,7 +54,7 @@ async def put_copy(call: Call) -> Response:
     account_header = call.header(b"x-copy-from-account")
     account = check_account_header(account_header) if account_header is not None else call.account
     container, name = split_pair(call.header(b"x-copy-from") or "", "X-Copy-From")
-    condition.refuse_put_tags(call.headers)
+    condition.check_put_if_none_match(call.headers)
     source = ObjectName(account, container, name)
     return await _copy(call, source, await _source(call, source))
 

@@ -62,7 +62,7 @@ class Unpacker:
         self._plan = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
         self._tally = BulkResult(ARCHIVE_FAILURES_MAX)
         # Maps each container seen to whether it was newly created.
-        self._made: dict[str, bool] = {}
+        self._containers: dict[str, bool] = {}
         self._created = 0
 
     async def run(self) -> None:
@@ -137,7 +137,7 @@ class Unpacker:
 
     async def _ensure_container(self, container: str) -> None:
         """Create a container for the archive if it is missing, checking each only once."""
-        call, seen_containers = self._call, self._made
+        call, seen_containers = self._call, self._containers
         if container in seen_containers:
             return
         try:

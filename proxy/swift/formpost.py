@@ -26,7 +26,7 @@ from proxy.swift.form import Form, Part, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.tempurl_handler import keys_by_scope
-from proxy.traffic import PLACE
+from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.record import BodyDigest, Draft, ObjectName
 
 VALUE_BYTES_MAX = 4096
@@ -82,7 +82,7 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
         count += 1
         await _check_signature(call, fields)
         # Set this only after the signature check, because a rejected form also gets a redirect.
-        call.request.context[PLACE] = call.account, call.container
+        call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
         if count > _number(fields, "max_file_count"):
             return 400, "max file count exceeded"
         try:

@@ -77,7 +77,7 @@ async def _deliver_content(
             call.headers.pop(b"range")
         elif specs and (spans := ranges.satisfiable(specs, large.size)):
             start = spans[0][0]
-    record = large.found.record
+    record = large.manifest_object.record
     source = Source(large.size, etags, record.modified_us, record.content_type, large.read)
     response = deliver(call, source, headers)
     if call.method == "GET" and response.status in {200, 206} and large.size:
@@ -173,10 +173,10 @@ class _Parts(LargeObject):
         del start
 
     async def parts(self) -> list[tuple[int, int]]:
-        return spans_of(self.found.record)
+        return spans_of(self.manifest_object.record)
 
     def read(self, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
-        return self._store.read(self.found, start, length)
+        return self._store.read(self.manifest_object, start, length)
 
 
 async def _multipart(call: Call, stored_object: StoredObject, headers: Headers) -> Response:

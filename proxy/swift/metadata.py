@@ -20,7 +20,7 @@ META_TOTAL_BYTES_MAX = 4096
 HEADER_VALUE_BYTES_MAX = 8192
 
 # Stored as object attributes "header:<name>" and returned unchanged.
-KEPT_HEADERS: dict[bytes, str] = {
+STORED_HEADERS: dict[bytes, str] = {
     b"content-disposition": "header:content-disposition",
     b"content-encoding": "header:content-encoding",
     b"content-language": "header:content-language",
@@ -94,8 +94,8 @@ def object_attributes(headers: Mapping[bytes, bytes]) -> Attributes:
             count += 1
             total += len(key) + len(value)
             attributes["meta:" + key] = text_of(value)
-        elif name in KEPT_HEADERS and value:
-            attributes[KEPT_HEADERS[name]] = text_of(value)
+        elif name in STORED_HEADERS and value:
+            attributes[STORED_HEADERS[name]] = text_of(value)
         if len(value) > HEADER_VALUE_BYTES_MAX:
             raise SwiftError(400, f"Header value too long: {name[:128].decode('latin-1')}")
     if count > META_COUNT_MAX:

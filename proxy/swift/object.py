@@ -30,7 +30,7 @@ from proxy.swift.auth import at_commit
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_object
-from proxy.swift.object_response import WHOLE_BYTES_MAX, Source, deliver
+from proxy.swift.object_response import SINGLE_WRITE_BYTES_MAX, Source, deliver
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date, x_timestamp
 from store.contract import Check
@@ -116,7 +116,7 @@ def plain_source(call: Call, stored_object: StoredObject) -> Source:
     record = stored_object.record
     size = record.body_size
     # This is False if a required decryption key is missing.
-    is_at_hand = len(stored_object.inline) == size <= WHOLE_BYTES_MAX
+    is_at_hand = len(stored_object.inline) == size <= SINGLE_WRITE_BYTES_MAX
     inline_body = stored_object.inline if is_at_hand and not record.manifest else None
     return Source(
         size,

@@ -15,18 +15,18 @@ from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 
 # In-memory bodies up to this size are sent with the head in one write.
-WHOLE_BYTES_MAX = 64 * 1024
+SINGLE_WRITE_BYTES_MAX = 64 * 1024
 
 
 class Source(NamedTuple):
-    """The content of a GET: `whole` if in memory, otherwise `read(start, length)`."""
+    """The content of a GET: `buffered` if in memory, otherwise `read(start, length)`."""
 
     size: int
     etags: tuple[str, ...]  # The primary tag, followed by any alternative tags.
     modified_us: int
     content_type: str
     read: Callable[[int, int], AsyncIterator[bytes]]
-    whole: bytes | None = None
+    buffered: bytes | None = None
 
 
 def deliver(call: Call, source: Source, headers: list[tuple[str, str]]) -> Response:
@@ -47,8 +47,8 @@ def deliver(call: Call, source: Source, headers: list[tuple[str, str]]) -> Respo
         if specs and condition.range_applies(call.headers, source.etags, source.modified_us):
             return _ranged(call, source, headers, specs)
     headers.append(("Content-Type", source.content_type))
-    if source.whole is not None:
-        return Response(200, headers, source.whole)
+    if source.buffered is not None:
+        return Response(200, headers, source.buffered)
     return Response(200, headers, source.read(0, source.size), length=source.size)
 
 
@@ -74,8 +74,8 @@ def _ranged(
         start, length = spans[0]
         headers.append(("Content-Type", source.content_type))
         headers.append(("Content-Range", ranges.content_range(spans[0], size)))
-        if source.whole is not None:
-            return Response(206, headers, source.whole[start : start + length])
+        if source.buffered is not None:
+            return Response(206, headers, source.buffered[start : start + length])
         return Response(206, headers, source.read(start, length), length=length)
     boundary = call.env.random_bytes(16).hex()
     headers.append(("Content-Type", f"multipart/byteranges;boundary={boundary}"))
@@ -87,8 +87,8 @@ async def _parts(source: Source, spans: list[ranges.Span], boundary: str) -> Asy
     for span in spans:
         yield ranges.part_head(boundary, source.content_type, span, source.size)
         start, length = span
-        if source.whole is not None:
-            yield source.whole[start : start + length]
+        if source.buffered is not None:
+            yield source.buffered[start : start + length]
         else:
             async for chunk in source.read(start, length):
                 yield chunk

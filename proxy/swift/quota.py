@@ -24,7 +24,9 @@ async def check_quota(call: Call, account: str, container: str, size: int | None
         NotFound: The container is missing.
     """
     try:
-        return await call.site.quotas.remaining_bytes(account, container, size, now_us=call.now_us)
+        return await call.context.quotas.remaining_bytes(
+            account, container, size, now_us=call.now_us
+        )
     except QuotaExceeded as error:
         raise SwiftError(413, error.message, html=True) from None
 
@@ -40,7 +42,7 @@ def account_change(call: Call) -> dict[str, str | None]:
             if not name.startswith(prefix):
                 continue
             key = "swift:quota-" + name[len(prefix) :].decode("latin-1")
-            if not _is_key(call.site, key):
+            if not _is_key(call.context, key):
                 continue
             change[key] = None if removal else number(value) or None
     if change:

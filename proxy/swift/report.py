@@ -46,7 +46,7 @@ def render(content_type: str, root: str, fields: dict[str, Any], errors: Errors)
     return "".join(lines).encode()
 
 
-async def settled(work: Coroutine[Any, Any, Report]) -> Report:
+async def run_to_report(work: Coroutine[Any, Any, Report]) -> Report:
     """Run `work` and convert any error to a report, since the response has started."""
     try:
         return await work
@@ -76,7 +76,7 @@ async def reported(
     """
     kind = report_type(accept)
     head = [("Content-Type", kind)]
-    task = asyncio.get_running_loop().create_task(settled(work))
+    task = asyncio.get_running_loop().create_task(run_to_report(work))
     try:
         done, _ = await asyncio.wait({task}, timeout=0 if at_once else HEARTBEAT_S)
     except asyncio.CancelledError:
@@ -85,11 +85,13 @@ async def reported(
     declaration = XML_HEAD if kind.endswith("/xml") else b""
     if done and not at_once:
         fields, errors = task.result()
-        return Response(status, head, _once(declaration + render(kind, root, fields, errors)))
+        return Response(
+            status, head, _single_chunk(declaration + render(kind, root, fields, errors))
+        )
     return Response(status, head, _beats(task, kind, root, declaration))
 
 
-async def _once(body: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
     yield body
 
 

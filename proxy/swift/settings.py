@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable
 
 # As in S3, only users of the container's account may perform this action.
-OPENING = "s3:PutBucketPolicy"
+GRANT_ACCESS_ACTION = "s3:PutBucketPolicy"
 _ACTIONS = (
     (re.compile(rb"x-(remove-)?container-(read|write)"), "s3:PutBucketAcl"),
-    (re.compile(rb"x-(remove-)?container-meta-temp-url-key(-2)?"), OPENING),
+    (re.compile(rb"x-(remove-)?container-meta-temp-url-key(-2)?"), GRANT_ACCESS_ACTION),
     (re.compile(rb"x-(remove-)?container-meta-access-control-.*"), "s3:PutBucketCORS"),
     (re.compile(rb"x-(remove-)?container-meta-web-.*"), "s3:PutBucketWebsite"),
     (re.compile(rb"x-(remove-)?container-meta-.*"), "s3:PutBucketTagging"),
@@ -32,5 +32,5 @@ def actions_of(headers: Iterable[bytes]) -> frozenset[str]:
                 required.add(action)
                 break
         if name in _ARCHIVES:
-            required.add(OPENING)
+            required.add(GRANT_ACCESS_ACTION)
     return frozenset(required)

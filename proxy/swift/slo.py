@@ -122,10 +122,10 @@ async def _commit(
 
     where = call.where
     check = at_commit(call, where, condition.write_check(call.headers))
-    return await call.store.put_object(where, _once(body), finish, check=check), slo_etag
+    return await call.store.put_object(where, _single_chunk(body), finish, check=check), slo_etag
 
 
-async def _once(body: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
     yield body
 
 
@@ -158,13 +158,15 @@ async def resolve_segments(
         if isinstance(segment_object, RingstackError):
             problems.append((quoted(item.path), status_line(status_of(segment_object))))
             continue
-        segment, wrong = await _judge(call, item, segment_object, last=index == len(items) - 1)
+        segment, wrong = await _check_segment(
+            call, item, segment_object, last=index == len(items) - 1
+        )
         segments.append(segment)
         problems += [(quoted(item.path), reason) for reason in wrong]
     return segments, problems
 
 
-async def _judge(
+async def _check_segment(
     call: Call, item: manifest.ManifestItem, segment_object: StoredObject, *, last: bool
 ) -> tuple[Segment, list[str]]:
     """Check one segment against its manifest item, and return it with any problems."""

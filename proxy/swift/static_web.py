@@ -100,7 +100,7 @@ async def _web_of(call: Call) -> Web:
 
 def _subrequest(call: Call, target: Target, params: Mapping[str, str]) -> Call:
     """Return a `Call` for a resource that a page needs, with the same caller."""
-    subrequest = Call(call.site, call.request, target, params)
+    subrequest = Call(call.context, call.request, target, params)
     subrequest.identity, subrequest.owner = call.identity, call.owner
     subrequest.scope = call.scope
     return subrequest

@@ -49,10 +49,10 @@ class _Inflater(Protocol):
     def eof(self) -> bool: ...
 
     @property
-    def rest(self) -> bytes: ...
+    def unused_data(self) -> bytes: ...
     def pull(self, data: bytes) -> bytes: ...
     @property
-    def hungry(self) -> bool: ...
+    def needs_input(self) -> bool: ...
 
 
 class _Gzip:
@@ -64,14 +64,14 @@ class _Gzip:
         return self._inflate.eof
 
     @property
-    def rest(self) -> bytes:
+    def unused_data(self) -> bytes:
         return self._inflate.unused_data
 
     def pull(self, data: bytes) -> bytes:
         return self._inflate.decompress(self._inflate.unconsumed_tail + data, OUT_BYTES_MAX)
 
     @property
-    def hungry(self) -> bool:
+    def needs_input(self) -> bool:
         return not self._inflate.unconsumed_tail
 
 
@@ -84,14 +84,14 @@ class _Bzip2:
         return self._inflate.eof
 
     @property
-    def rest(self) -> bytes:
+    def unused_data(self) -> bytes:
         return self._inflate.unused_data
 
     def pull(self, data: bytes) -> bytes:
         return self._inflate.decompress(data, OUT_BYTES_MAX)
 
     @property
-    def hungry(self) -> bool:
+    def needs_input(self) -> bool:
         return self._inflate.needs_input
 
 
@@ -119,14 +119,14 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
             while True:
                 if inflater.eof:
                     # A gzip stream may be padded with zeros.
-                    data = (inflater.rest + data).lstrip(b"\0")
+                    data = (inflater.unused_data + data).lstrip(b"\0")
                     if not data:
                         break
                     inflater = maker()
                 await yield_to_others()  # A few input bytes can expand to gigabytes.
                 yield inflater.pull(data)
                 data = b""
-                if inflater.hungry and not inflater.eof:
+                if inflater.needs_input and not inflater.eof:
                     break
         except (zlib.error, OSError, EOFError, ValueError) as error:
             raise broken(str(error)) from None
@@ -179,7 +179,7 @@ class Archive:
     async def body(self) -> AsyncIterator[bytes]:
         """Yield the unread bytes of the current entry."""
         while self._left:
-            chunk = await self._some(self._left)
+            chunk = await self._read_some(self._left)
             self._left -= len(chunk)
             yield chunk
 
@@ -187,7 +187,7 @@ class Archive:
         left = self._left + self._padding
         self._left = self._padding = 0
         while left:
-            left -= len(await self._some(left))
+            left -= len(await self._read_some(left))
 
     def _begin(self, size: int) -> None:
         if size < 0:
@@ -202,7 +202,7 @@ class Archive:
         await self._exactly(-size % BLOCK)
         return data
 
-    async def _some(self, size_max: int) -> bytes:
+    async def _read_some(self, size_max: int) -> bytes:
         """Read 1 to `size_max` bytes, or raise Refused at the end of the input."""
         while not self._buffer:
             chunk = await anext(self._chunks, None)
@@ -226,7 +226,7 @@ class Archive:
                     return bytes(size)
                 self._buffer = chunk
                 continue
-            parts.append(await self._some(left))
+            parts.append(await self._read_some(left))
             left -= len(parts[-1])
         return b"".join(parts)
 

@@ -96,7 +96,7 @@ async def delete(call: Call, check: Check | None) -> Response:
     try:
         current = format_version_id((await call.store.get_object(where)).record.version_id)
     except NotFound:
-        current = versioning.SHOWN_NULL
+        current = versioning.NULL_VERSION_TEXT
     version_headers = [
         ("X-Object-Version-Id", format_version_id(version_id)),
         ("X-Object-Current-Version-Id", current),

@@ -23,7 +23,7 @@ from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 LISTING = "versions"
 PARAMETER = "version-id"
-SHOWN_NULL = "null"
+NULL_VERSION_TEXT = "null"
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 ENABLED_HEADER = b"x-versions-enabled"
 LOCATIONS = {b"x-versions-location": STACK, b"x-history-location": HISTORY}
@@ -32,7 +32,7 @@ REMOVALS = (b"x-remove-versions-location", b"x-remove-history-location")
 
 def parse_version_id(text: str, message: str = "Invalid version parameter") -> bytes:
     """Parse a client-supplied version ID, or raise SwiftError 400."""
-    if text == SHOWN_NULL:
+    if text == NULL_VERSION_TEXT:
         return NULL
     if len(text) == 2 * ID_BYTES and text.isascii() and text.isalnum() and text == text.lower():
         try:
@@ -54,7 +54,7 @@ def version_of(params: Mapping[str, str]) -> bytes | None:
 
 def format_version_id(version_id: bytes) -> str:
     """Format a version ID for clients."""
-    return version_id.hex() if version_id else SHOWN_NULL
+    return version_id.hex() if version_id else NULL_VERSION_TEXT
 
 
 def headers_of(

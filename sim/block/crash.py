@@ -24,7 +24,7 @@ from sim.block.model import Allowed, Content, Expected, block_data, content_of
 from sim.block.workload import STEPS, Workload, perform
 from sim.env import SimEnv
 from sim.loop import SimLoop
-from volume.context import site_of
+from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
@@ -47,7 +47,7 @@ SMALL = Tuning(
     small_count=6,
     small_quiet=3,
     small_dead=4,
-    look_every=1,
+    check_every=1,
     rows_kept=3,
     replay_ahead=4,
     cache_bytes=128 * 1024,
@@ -122,7 +122,7 @@ def record(
     objects = CrashObjects({}, random.Random(seed + 1), work.expected)
 
     async def run(env: SimEnv) -> None:
-        work.volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), tuning))
+        work.volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
         await perform(work, steps)
         objects.point()
 
@@ -135,7 +135,7 @@ def recover(seed: int, trial: Trial) -> list[str]:
 
     async def run(env: SimEnv) -> list[str]:
         objects = CrashObjects(trial.world, random.Random(seed))
-        volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
         return await judge(volumes, trial)
 
     return in_virtual_time(run, seed + trial.number)

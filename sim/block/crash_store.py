@@ -212,7 +212,7 @@ class CrashObjects:
 
     # -- Objects protocol -------------------------------------------------------------------------
 
-    async def make(self, volume: str, policy: str | None) -> str:
+    async def create_container(self, volume: str, policy: str | None) -> str:
         while True:
             try:
                 await self._do(Change("make", volume))
@@ -266,13 +266,15 @@ class CrashObjects:
             raise NotFound("NoSuchObject", f"there is no {piece.name}")
         return memoryview(stored.body)[start : start + length]
 
-    def near(self, piece: Piece) -> NearObject | None:
+    def local_reader(self, piece: Piece) -> NearObject | None:
         """Return a direct read handle, or None for about a third of the objects."""
         return (
             None if len(piece.tag) and int(piece.tag[0], 16) % 3 == 0 else NearObject(self, piece)
         )
 
-    async def read_some(self, ranges: Sequence[tuple[Piece, int, int]]) -> list[Buffer | None]:
+    async def read_byte_ranges(
+        self, ranges: Sequence[tuple[Piece, int, int]]
+    ) -> list[Buffer | None]:
         """Read several ranges. Missing objects and every fifth range give None."""
         results: list[Buffer | None] = []
         for number, (piece, start, length) in enumerate(ranges):

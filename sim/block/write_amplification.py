@@ -14,7 +14,7 @@ from typing import NamedTuple
 from sim.block.crash import in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
-from volume.context import site_of
+from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.entry import decode_footer, footer_bytes
 from volume.keys import MemoryKeys
@@ -99,7 +99,7 @@ def amplification(
 
     async def run(env: SimEnv) -> Figures:
         objects = HollowObjects()
-        volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), tuning))
+        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
         await volumes.create("v", blocks * BLOCK_BYTES)
         disk = await volumes.attach("v", "test")
         chance, data, step = random.Random(seed), bytes(BLOCK_BYTES), tuning.batch_blocks

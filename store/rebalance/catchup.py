@@ -31,13 +31,13 @@ from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
 ROWS_PAGE = 1000
-RANGES_AT_ONCE = 8
-NAMES_AT_ONCE = 32
+RANGE_CONCURRENCY = 8
+NAME_CONCURRENCY = 32
 
 Rows = dict[str, wire.Row[object]]
 
 
-class NotYet(Unavailable):
+class QuorumNotReady(Unavailable):
     """Error raised when too few old replicas obey the joint epoch and respond."""
 
     def __init__(self, partition: int) -> None:
@@ -125,15 +125,15 @@ class CatchUp:
         }
         joiner_ranges = await self._ranges(joiner, number)
         if joiner_ranges is None or not partition.majority(len(old_ranges)):
-            raise NotYet(number)
+            raise QuorumNotReady(number)
         fenced = tuple(replica for replica in partition.old if replica.device in old_ranges)
         names = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
         self.seen += len(names)
-        for start in range(0, len(names), RANGES_AT_ONCE):
+        for start in range(0, len(names), RANGE_CONCURRENCY):
             await asyncio.gather(
                 *(
                     self._range(partition, fenced, range_id, old_ranges, joiner_ranges)
-                    for range_id in names[start : start + RANGES_AT_ONCE]
+                    for range_id in names[start : start + RANGE_CONCURRENCY]
                 )
             )
 
@@ -214,18 +214,18 @@ class CatchUp:
                 for target, row in zip(fenced, rows, strict=True)
                 if row is not None and row.ballot == top
             ]
-            fact = self._is_fact(partition, [target for target, _ in accepted])
+            fact = self._is_chosen(partition, [target for target, _ in accepted])
             sources = [target for target, is_intact in accepted if is_intact and fact]
             register = where._replace(name=name.encode())
-            work.append(self._teach(partition, register, top, sources, floor=floor))
-        for start in range(0, len(work), NAMES_AT_ONCE):
-            await asyncio.gather(*work[start : start + NAMES_AT_ONCE])
+            work.append(self._copy_to_joiner(partition, register, top, sources, floor=floor))
+        for start in range(0, len(work), NAME_CONCURRENCY):
+            await asyncio.gather(*work[start : start + NAME_CONCURRENCY])
 
-    def _is_fact(self, partition: Member, holders: list[Target]) -> bool:
+    def _is_chosen(self, partition: Member, holders: list[Target]) -> bool:
         """Return True if a value accepted by `holders` may be treated as chosen."""
         return partition.majority(len(holders))
 
-    async def _teach(
+    async def _copy_to_joiner(
         self,
         partition: Member,
         register: Register,
@@ -243,7 +243,7 @@ class CatchUp:
             register.range_id, register.name, wire.ANY_STAGE, wire.WANT_ALL, wire.ANY_CONFIG
         )
         frame = await self._call(sources[0], wire.READ, wire.encode(read))
-        state = wire.decode_held(frame.head)
+        state = wire.decode_replica_state(frame.head)
         if state.ballot != ballot or wire.digest_of(frame.body) != state.digest:
             # The record has just changed, or is unreadable at that source.
             await self._registers.renew(register)
@@ -271,13 +271,13 @@ class CatchUp:
         if reply.status != wire.REFUSED or await self._stored_ballot(joiner, register) < ballot:
             await share_generation(joiner, sources[0])
             # A floor or a generation rose meanwhile, so retry later.
-            raise NotYet(partition.number)
+            raise QuorumNotReady(partition.number)
 
     async def _stored_ballot(self, target: Target, register: Register) -> bytes:
         """Return a device's ballot for a name, which a joint decision may have raised."""
         range_id, name, _ = register
         read = wire.Read(range_id, name, wire.ANY_STAGE, wire.WANT_BALLOT, wire.ANY_CONFIG)
-        return wire.decode_held(
+        return wire.decode_replica_state(
             (await self._call(target, wire.READ, wire.encode(read))).head
         ).ballot
 

@@ -36,7 +36,7 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.rebalance")
 
 # Silence after which a device counts as gone. A restarted conductor counts from zero.
-GONE_S = 30.0
+LOST_AFTER_S = 30.0
 
 
 class RingRepository(Protocol):
@@ -68,12 +68,12 @@ class RingRepository(Protocol):
         ...
 
     @property
-    def turning_back(self) -> bool:
+    def aborting(self) -> bool:
         """Whether the goal is the original ring, so that pending moves can be skipped."""
         ...
 
     @property
-    def wanted(self) -> set[int] | None:
+    def goal_devices(self) -> set[int] | None:
         """IDs of the devices that hold data in the goal, or None without a goal."""
         ...
 
@@ -113,7 +113,7 @@ class Conductor:
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._keeper = repository
+        self._repository = repository
         self._pace = pace
         self._broken = broken
         self._catching: CatchUp | None = None
@@ -126,33 +126,33 @@ class Conductor:
         Raises:
             RingstackError: The ring cannot be stored or read.
         """
-        newest = self._keeper.newest()
+        newest = self._repository.newest()
         if newest.number > self._cluster.epoch.number:
             self._cluster.install(newest)
         epoch = self._cluster.epoch
         if epoch.number > newest.number:
-            self._keeper.store(epoch)
+            self._repository.store(epoch)
         await self._broadcast_ring(epoch)
-        if not epoch.joint and not self._keeper.active:
+        if not epoch.joint and not self._repository.active:
             self._silent_since_s = {}
             return Progress(epoch.number, False, 0, IDLE, 0, idle=True)
         tables = await fetch_all(self._cluster.targets)
-        self._note_silence(epoch, tables)
+        self._track_silence(epoch, tables)
         if not tables or self._has_newer_peer(epoch):
             return Progress(epoch.number, epoch.joint, 0, IDLE, len(self._cluster.targets))
         if epoch.joint:
             return await self._join(epoch, tables)
-        left = movement(epoch, tables, self._keeper.wanted)
+        left = movement(epoch, tables, self._repository.goal_devices)
         progress = self._progress(epoch, 0, left, tables)
-        if (left.done or self._keeper.turning_back) and not self._keeper.paused:
-            following = await self._keeper.next_epoch()
+        if (left.done or self._repository.aborting) and not self._repository.paused:
+            following = await self._repository.next_epoch()
             if following is None:
                 return progress._replace(idle=True)
             if not self._may_hold_more(epoch, following, tables):
                 self._publish(following)
         return progress
 
-    def _note_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
+    def _track_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
         now_s, since = asyncio.get_running_loop().time(), self._silent_since_s
         silent = (device.id for device in epoch.devices if device.id not in tables)
         self._silent_since_s = {device: since.get(device, now_s) for device in silent}
@@ -167,7 +167,7 @@ class Conductor:
         }
         now_s = asyncio.get_running_loop().time()
         if any(
-            now_s - self._silent_since_s[device_id] < GONE_S
+            now_s - self._silent_since_s[device_id] < LOST_AFTER_S
             for device_id in left_out - tables.keys()
         ):
             return True
@@ -190,8 +190,8 @@ class Conductor:
                 self._cluster, self._registers, self._pace, broken=self._broken
             )
             self._catching_for = epoch.number
-        if not self._keeper.paused:
-            if self._hopeless(epoch, tables):
+        if not self._repository.paused:
+            if self._should_revert(epoch, tables):
                 self._catching = None
                 self._publish(epoch.reverted())
                 return self._progress(epoch, 0, movement(epoch, tables), tables)
@@ -203,14 +203,14 @@ class Conductor:
         waiting = len(self._catching.waiting)
         return self._progress(epoch, waiting, movement(epoch, tables), tables)
 
-    def _hopeless(self, epoch: Epoch, tables: dict[int, Table]) -> bool:
+    def _should_revert(self, epoch: Epoch, tables: dict[int, Table]) -> bool:
         """Return True if the joint epoch should be reverted.
 
         That applies when the goal no longer includes a joiner, and either that joiner is silent or
         the change is being rolled back.
         """
         assert self._catching is not None
-        goal_devices, back = self._keeper.wanted, self._keeper.turning_back
+        goal_devices, back = self._repository.goal_devices, self._repository.aborting
         if goal_devices is None:
             return False
         width = epoch.index_replicas
@@ -236,7 +236,7 @@ class Conductor:
         """
         if epoch.number != self._cluster.epoch.number + 1:
             raise Unavailable("OtherRing", f"epoch {epoch.number} is based on an outdated ring")
-        self._keeper.publish(epoch)
+        self._repository.publish(epoch)
         self._cluster.install(epoch)
         kind = "joint" if epoch.joint else "stable"
         log.info("published %s epoch %d", kind, epoch.number)
@@ -255,7 +255,7 @@ class Conductor:
 
         async def send_ring(link: Link) -> None:
             with contextlib.suppress(Unavailable):
-                await reach(link, wire.TELL_RING, 0, b"", data)
+                await reach(link, wire.PUSH_RING, 0, b"", data)
 
         await asyncio.gather(*(send_ring(link) for link in behind.values()))
 

@@ -16,7 +16,7 @@ class Estimate:
     def __init__(self) -> None:
         self._last_s: float | None = None
         self._epoch = 0  # The last stable epoch, or the one that a joint epoch leads to.
-        self._left_bytes = 0  # Bytes remaining when pieces could last move.
+        self._remaining_bytes = 0  # Bytes remaining when pieces could last move.
         self._moving = False  # Whether this epoch's pieces have started to move.
         self._moving_s = 0.0
         self._moved_bytes = 0
@@ -26,7 +26,9 @@ class Estimate:
         self._this_first_s = 0.0
         self._this_parts = 0
 
-    def saw(self, now_s: float, *, epoch: int, joint: bool, left_bytes: int, parts: int) -> None:
+    def add_sample(
+        self, now_s: float, *, epoch: int, joint: bool, left_bytes: int, parts: int
+    ) -> None:
         """Record a sample of the remaining work.
 
         `left_bytes` covers this epoch and all later ones, and `parts` counts this epoch's replicas.
@@ -41,18 +43,18 @@ class Estimate:
             self._this_first_s, self._this_parts = 0.0, 0
         if not self._this_parts and not joint:
             self._begin(parts)
-        if joint or not self._left_bytes:
+        if joint or not self._remaining_bytes:
             self._wait(passed_s)
-            self._left_bytes = self._left_bytes if joint else left_bytes
+            self._remaining_bytes = self._remaining_bytes if joint else left_bytes
             return
-        moved = self._left_bytes - left_bytes
+        moved = self._remaining_bytes - left_bytes
         self._moving = self._moving or moved > 0
         if self._moving:
             self._moving_s += passed_s
             self._moved_bytes += max(0, moved)
         else:
             self._wait(passed_s)
-        self._left_bytes = left_bytes
+        self._remaining_bytes = left_bytes
 
     def _begin(self, parts: int) -> None:
         self._this_parts = max(1, parts)
@@ -67,7 +69,7 @@ class Estimate:
         """Transfer rate in bytes per second, counting only time spent moving pieces."""
         return self._moved_bytes / self._moving_s if self._moving_s > 0 else 0.0
 
-    def left_s(self, later_parts: int) -> float | None:
+    def remaining_s(self, later_parts: int) -> float | None:
         """Return the estimated seconds remaining, or None if nothing has moved yet.
 
         `later_parts` is the number of replicas that move in future epochs.
@@ -75,4 +77,4 @@ class Estimate:
         if not self.rate_bytes_s:
             return None
         each_s = self._first_s / max(1, self._first_parts)
-        return self._left_bytes / self.rate_bytes_s + later_parts * each_s
+        return self._remaining_bytes / self.rate_bytes_s + later_parts * each_s

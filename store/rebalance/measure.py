@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from ring.epoch import Epoch
 from ring.policy import Policy
-from store.layout import WHOLE, Layout, layout_with, layouts_of
+from store.layout import FULL_COPY, Layout, layout_with, layouts_of
 from store.repair.plan import FULL_SHARE, Table
 
 Copies = frozenset[tuple[int, int]]  # Pairs of partition and device ID.
@@ -92,10 +92,11 @@ def movement(
     for policy in epoch.policies:
         rows = epoch.sources.get(policy.width)
         for partition in () if rows is None else rows.partitions:
-            if given_up and _new_home(epoch, policy, partition) in given_up:
+            if given_up and _new_primary(epoch, policy, partition) in given_up:
                 continue
             by_layout = [
-                _left(epoch, policy, partition, layout, tables) for layout in layouts_of(policy)
+                _remaining(epoch, policy, partition, layout, tables)
+                for layout in layouts_of(policy)
             ]
             left = [amount for amount in by_layout if amount is not None]
             parts += bool(left)
@@ -113,7 +114,7 @@ def movement(
     return Movement(parts, pieces, size, registers)
 
 
-def _new_home(epoch: Epoch, policy: Policy, partition: int) -> int:
+def _new_primary(epoch: Epoch, policy: Policy, partition: int) -> int:
     source = epoch.source(partition, policy.width)
     assert source is not None
     return epoch.primaries(partition, policy.width)[source.replica].id
@@ -126,13 +127,14 @@ def arriving(epoch: Epoch, tables: Mapping[int, Table]) -> Copies:
         rows = epoch.sources.get(policy.width)
         for partition in () if rows is None else rows.partitions:
             if any(
-                _left(epoch, policy, partition, layout, tables) for layout in layouts_of(policy)
+                _remaining(epoch, policy, partition, layout, tables)
+                for layout in layouts_of(policy)
             ):
-                copies.add((partition, _new_home(epoch, policy, partition)))
+                copies.add((partition, _new_primary(epoch, policy, partition)))
     return frozenset(copies)
 
 
-def _left(
+def _remaining(
     epoch: Epoch, policy: Policy, partition: int, layout: Layout, tables: Mapping[int, Table]
 ) -> tuple[int, int] | None:
     """Return the pieces and bytes of one layout that have not arrived, or None."""
@@ -170,7 +172,7 @@ def _left(
 def _group(key: tuple[int, int, int]) -> tuple[int, int, bool]:
     """Return the key of comparable pieces: policy, partition and full-copy flag."""
     policy, partition, piece = key
-    return policy, partition, piece == WHOLE
+    return policy, partition, piece == FULL_COPY
 
 
 def measure(epoch: Epoch, tables: Mapping[int, Table]) -> State:

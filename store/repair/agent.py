@@ -33,29 +33,30 @@ BUSY_EVERY_S = 1.0  # Interval after a pass that found work.
 HEAL_EVERY_S = 0.5
 HEAL_MAX = 100  # Damaged items of each kind fetched from one device at a time.
 WATCH_EVERY_S = 0.5
-FEEL_EVERY_S = 0.05
-PARTITIONS_AT_ONCE = 8  # Index partitions repaired concurrently on one device.
+LAG_SAMPLE_EVERY_S = 0.05
+PARTITION_CONCURRENCY = 8  # Index partitions repaired concurrently on one device.
 
 
 class PassResult(NamedTuple):
     """The counts of one repair pass.
 
-    `complete` means that every device responded. `put_off` counts pieces that could not be restored
-    because a device did not respond or too few other pieces exist, as after a writer crash.
+    `complete` means that every device responded. `postponed` counts pieces that could not be
+    restored because a device did not respond or too few other pieces exist, as after a writer
+    crash.
     """
 
     registers: int
     blobs: int
     handoffs: int
     complete: bool
-    put_off: int = 0
+    postponed: int = 0
 
 
 class Healed(NamedTuple):
     """Counts of the damaged records that were and were not replaced."""
 
     replaced: int
-    put_off: int
+    postponed: int
 
 
 async def run_repair_pass(
@@ -87,10 +88,10 @@ async def run_repair_pass(
     registers = RegisterRepair(cluster, store.registers, pace, compared)
     for device in local_targets:
         work = list(range_work(epoch, tables, device.device).items())
-        for start in range(0, len(work), PARTITIONS_AT_ONCE):
+        for start in range(0, len(work), PARTITION_CONCURRENCY):
             pulling = [
                 _pull(registers, device, [peers[peer_id] for peer_id in differing], partition)
-                for partition, differing in work[start : start + PARTITIONS_AT_ONCE]
+                for partition, differing in work[start : start + PARTITION_CONCURRENCY]
             ]
             complete &= all(await asyncio.gather(*pulling))
     await _drop_stray_ranges(epoch, tables, local_targets)
@@ -102,7 +103,7 @@ async def run_repair_pass(
     await pieces.fill(fills)
     complete &= await pieces.release_handoffs(gives)
     return PassResult(
-        registers.copied, pieces.restored, pieces.taken_home, complete, pieces.put_off
+        registers.copied, pieces.restored, pieces.handoffs_released, complete, pieces.postponed
     )
 
 
@@ -115,9 +116,9 @@ async def _drop_stray_ranges(
             members = {member.id for members in epoch.index_sets(partition) for member in members}
             if not row.registers or device.device in members:
                 continue
-            head = wire.encode(maintenance_wire.ForgetRanges(partition, epoch.number))
+            head = wire.encode(maintenance_wire.DropRanges(partition, epoch.number))
             try:
-                await call_for_body(device.link, wire.FORGET_RANGES, device.device, head)
+                await call_for_body(device.link, wire.DROP_RANGES, device.device, head)
             except RingstackError as error:
                 log.debug(
                     "dropping stray ranges on device %d failed: %s", device.device, error.message
@@ -157,7 +158,7 @@ async def heal(
                 await registers.relearn(device, lost)
         except RingstackError as error:
             log.debug("healing of device %d failed: %s", device.device, error.message)
-    return Healed(pieces.restored + registers.copied, pieces.put_off)
+    return Healed(pieces.restored + registers.copied, pieces.postponed)
 
 
 class Agent:
@@ -174,11 +175,11 @@ class Agent:
         self.moving = True  # False while a rebalance is paused.
         self.last = PassResult(0, 0, 0, complete=False)
         self._compared: Compared = {}
-        self._wanted = asyncio.Event()
+        self._pass_requested = asyncio.Event()
 
-    def hurry(self) -> None:
+    def request_pass(self) -> None:
         """Start the next pass immediately."""
-        self._wanted.set()
+        self._pass_requested.set()
 
     def _local(self) -> set[int]:
         devices = self._cluster.epoch.devices
@@ -188,13 +189,13 @@ class Agent:
         """Run periodic repair passes, and repair reported damage immediately."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.watch())
-            group.create_task(self._feel())
-            group.create_task(self._heal_often())
-            group.create_task(self._pass_often())
+            group.create_task(self._sample_loop_lag())
+            group.create_task(self._heal_loop())
+            group.create_task(self._repair_loop())
 
-    async def _pass_often(self) -> None:
+    async def _repair_loop(self) -> None:
         while True:
-            await self._rest()
+            await self._wait_for_next_pass()
             done = await run_repair_pass(
                 self._cluster,
                 self._store,
@@ -212,16 +213,16 @@ class Agent:
                     done.handoffs,
                 )
 
-    async def _rest(self) -> None:
+    async def _wait_for_next_pass(self) -> None:
         """Wait for the next pass, briefly if the last found work or the ring changed."""
         busy = self.last.registers or self.last.blobs or self.last.handoffs
         rest_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(rest_s):
-                await self._wanted.wait()
-        self._wanted.clear()
+                await self._pass_requested.wait()
+        self._pass_requested.clear()
 
-    async def _heal_often(self) -> None:
+    async def _heal_loop(self) -> None:
         every_s = HEAL_EVERY_S
         while True:
             await asyncio.sleep(every_s)
@@ -229,17 +230,17 @@ class Agent:
             if healed.replaced:
                 log.info("replaced %d damaged records", healed.replaced)
             # Other copies are unreachable but may return.
-            stuck = healed.put_off and not healed.replaced
+            stuck = healed.postponed and not healed.replaced
             every_s = min(2 * every_s, EVERY_S) if stuck else HEAL_EVERY_S
 
-    async def _feel(self) -> None:
+    async def _sample_loop_lag(self) -> None:
         """Measure CPU contention from event loop delay, and report it to the throttle."""
         loop = asyncio.get_running_loop()
         while True:
-            wanted_s = loop.time() + FEEL_EVERY_S
-            await asyncio.sleep(FEEL_EVERY_S)
+            wanted_s = loop.time() + LAG_SAMPLE_EVERY_S
+            await asyncio.sleep(LAG_SAMPLE_EVERY_S)
             now_s = loop.time()
-            self.pace.felt(now_s - wanted_s, now_s)
+            self.pace.record_lag(now_s - wanted_s, now_s)
 
     async def watch(self) -> None:
         """Poll the local devices' client load and report it to the throttle."""
@@ -259,4 +260,4 @@ class Agent:
                 except RingstackError:
                     continue
                 for status in wire.decode_status(body):
-                    self.pace.saw(status.device, status.client_calls, loop.time())
+                    self.pace.record_client_calls(status.device, status.client_calls, loop.time())

@@ -19,10 +19,10 @@ from objectd import maintenance_wire, wire
 from ring.policy import Policy
 from store.blobs import Blobs
 from store.cluster import Cluster, Target
-from store.layout import WHOLE, layout_with
+from store.layout import FULL_COPY, layout_with
 from store.record import Extent
-from store.repair.locality import Nearness
-from store.repair.peers import answer, call_for_body
+from store.repair.locality import Locality
+from store.repair.peers import call_device, call_for_body
 from store.repair.plan import Fill, Release
 from store.repair.throttle import Throttle
 
@@ -30,7 +30,7 @@ log = logging.getLogger("ringstack.repair")
 
 BLOBS_PAGE = 1000
 WORKERS = 8  # Pieces restored concurrently.
-NOT_YET = (Corrupt, Unavailable, Full, TimeoutError)
+RETRYABLE_ERRORS = (Corrupt, Unavailable, Full, TimeoutError)
 
 
 @dataclass(slots=True)
@@ -57,12 +57,12 @@ class BlobRepair:
         self._cluster = cluster
         self._blobs = blobs
         self._pace = pace
-        self._near = Nearness(cluster)
+        self._locality = Locality(cluster)
         self._placement = cluster.placement
         self._targets = self._placement.targets
         self.restored = 0
-        self.taken_home = 0
-        self.put_off = 0  # Pieces that could not be restored yet.
+        self.handoffs_released = 0
+        self.postponed = 0  # Pieces that could not be restored yet.
 
     # -- Filling ----------------------------------------------------------------------------------
 
@@ -81,7 +81,7 @@ class BlobRepair:
                 missing = await self._missing(fill)
             except Unavailable as error:
                 log.info("repair of partition %d is postponed: %s", fill.partition, error.message)
-                self.put_off += 1
+                self.postponed += 1
                 continue
             for piece in missing:
                 if (
@@ -98,7 +98,7 @@ class BlobRepair:
             try:
                 [is_present] = await self._have(target, [(piece.blob, piece.fill.piece)])
             except Unavailable:
-                self.put_off += 1
+                self.postponed += 1
                 continue
             if not is_present:
                 yield piece
@@ -109,10 +109,10 @@ class BlobRepair:
         try:
             async for piece in pieces:
                 if len(tasks) >= WORKERS:
-                    tasks = await _some_ended(tasks)
+                    tasks = await _wait_for_any(tasks)
                 tasks.add(asyncio.get_running_loop().create_task(self._restore(piece)))
             while tasks:
-                tasks = await _some_ended(tasks)
+                tasks = await _wait_for_any(tasks)
         finally:
             for task in tasks:
                 task.cancel()
@@ -146,7 +146,7 @@ class BlobRepair:
             body = await call_for_body(target.link, wire.BLOBS, target.device, wire.encode(call))
             page = maintenance_wire.decode_blobs(body)
             for row in page:
-                if (row.fragment == WHOLE) == (where.piece == WHOLE):
+                if (row.fragment == FULL_COPY) == (where.piece == FULL_COPY):
                     yield row
             if len(page) < BLOBS_PAGE:
                 return
@@ -157,7 +157,7 @@ class BlobRepair:
         holders = missing.holders.get(missing.fill.piece)
         try:
             if holders:
-                sources = self._near.order(home, holders)
+                sources = self._locality.order(home, holders)
                 policy = self._placement.policies[missing.fill.policy]
                 parts = layout_with(policy, missing.fill.piece).enough
                 await self._pace.spend(-(-missing.total // parts))
@@ -169,9 +169,9 @@ class BlobRepair:
                     missing.extent, self._fragments_to_rebuild(missing)
                 )
                 self.restored += rebuilt_count
-        except NOT_YET as error:
+        except RETRYABLE_ERRORS as error:
             log.info("a piece could not be restored yet: %s", error)
-            self.put_off += 1
+            self.postponed += 1
 
     def _fragments_to_rebuild(self, missing: _Missing) -> dict[int, Target]:
         """Return the primaries known to lack a fragment of the stripe, by number."""
@@ -179,13 +179,13 @@ class BlobRepair:
         policy = self._placement.policies[fill.policy]
         looked_at = set(fill.sources)
         targets_by_piece: dict[int, Target] = {}
-        for piece, target in self._homes(policy, missing.blob, fill.piece):
+        for piece, target in self._primaries(policy, missing.blob, fill.piece):
             looked = target.device in looked_at and target not in missing.holders.get(piece, ())
             if target.device == fill.device or piece in fill.lacking or looked:
                 targets_by_piece[piece] = target
         return targets_by_piece
 
-    def _homes(self, policy: Policy, blob: bytes, piece: int) -> list[tuple[int, Target]]:
+    def _primaries(self, policy: Policy, blob: bytes, piece: int) -> list[tuple[int, Target]]:
         """Return (piece number, primary device) pairs for the layout of `piece`."""
         pieces = layout_with(policy, piece).pieces
         return list(zip(pieces, self._placement.blob_targets(blob, policy), strict=False))
@@ -208,7 +208,7 @@ class BlobRepair:
                         if candidate.device != target.device
                     ]
                     homes = self._placement.blob_targets(piece.blob, policy)
-                    sources = self._near.order(target, homes)
+                    sources = self._locality.order(target, homes)
                     sources += [candidate for candidate in others if candidate not in homes]
                     sources = [
                         candidate for candidate in sources if candidate.device != target.device
@@ -217,9 +217,9 @@ class BlobRepair:
                 else:
                     await self._blobs.rebuild(extent, {piece.fragment: target})
                 self.restored += 1
-            except NOT_YET as error:
+            except RETRYABLE_ERRORS as error:
                 log.info("a bad piece could not be replaced yet: %s", error)
-                self.put_off += 1
+                self.postponed += 1
 
     # -- Removing handoffs ------------------------------------------------------------------------
 
@@ -252,7 +252,7 @@ class BlobRepair:
     async def _release_pieces(self, source: Target, give: Release, blobs: Sequence[bytes]) -> None:
         policy, epoch = self._placement.policies[give.policy], self._placement.epoch.number
         safe = set(blobs)
-        for piece, target in self._homes(policy, blobs[0], give.piece):
+        for piece, target in self._primaries(policy, blobs[0], give.piece):
             if piece != give.piece:
                 continue
             pieces = [(blob, piece) for blob in blobs]
@@ -263,7 +263,7 @@ class BlobRepair:
         if safe and self._cluster.placement is self._placement:
             call = maintenance_wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
             await call_for_body(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
-            self.taken_home += len(safe)
+            self.handoffs_released += len(safe)
 
     @staticmethod
     async def _have(
@@ -275,13 +275,13 @@ class BlobRepair:
             Unavailable: The device does not respond or is not at `epoch`.
         """
         call = wire.encode(maintenance_wire.HaveCall(list(pieces)))
-        frame = await answer(target.link, wire.HAVE, target.device, call)
+        frame = await call_device(target.link, wire.HAVE, target.device, call)
         if epoch not in {None, frame.epoch}:
             raise Unavailable("OtherRing", f"device {target.device} is at a different ring epoch")
         return maintenance_wire.decode_have(frame.body)
 
 
-async def _some_ended(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
+async def _wait_for_any(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
     """Wait for at least one task and return the pending ones, re-raising errors."""
     ended, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in ended:

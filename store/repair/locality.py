@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from store.cluster import Cluster, Target
 
 
-class Nearness:
+class Locality:
     """Ordering of devices by their distance from a given device."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -18,10 +18,11 @@ class Nearness:
     def order(self, home: Target, others: Iterable[Target]) -> list[Target]:
         """Sort devices: connected first, then by distance from `home`, then by ID."""
         return sorted(
-            others, key=lambda target: (not target.bulk.up, self._far(home, target), target.device)
+            others,
+            key=lambda target: (not target.bulk.up, self._distance(home, target), target.device),
         )
 
-    def _far(self, home: Target, other: Target) -> int:
+    def _distance(self, home: Target, other: Target) -> int:
         home_domain, other_domain = self._domains.get(home.device), self._domains.get(other.device)
         if home_domain is None or other_domain is None or home_domain[0] != other_domain[0]:
             return 3

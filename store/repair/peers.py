@@ -19,7 +19,7 @@ from objectd import maintenance_wire, wire
 from store.cluster import Target
 
 TIMEOUT_S = 10.0
-AGAIN_S = 1.0  # Timeout for a device that timed out before.
+RETRY_TIMEOUT_S = 1.0  # Timeout for a device that timed out before.
 
 
 async def reach(link: Link, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
@@ -32,7 +32,7 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
     until_s = link.silent_until_s.get(device)
     if until_s is None or until_s <= loop.time():
         try:
-            async with asyncio.timeout(TIMEOUT_S if until_s is None else AGAIN_S):
+            async with asyncio.timeout(TIMEOUT_S if until_s is None else RETRY_TIMEOUT_S):
                 return await link.ask(operation, device, head, body)
         except TimeoutError:
             link.silent_until_s[device] = loop.time() + TIMEOUT_S
@@ -41,10 +41,10 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
 
 async def call_for_body(link: Link, operation: int, device: int, head: bytes) -> bytes | memoryview:
     """Call a device and return the response body. Raise Unavailable on failure."""
-    return (await answer(link, operation, device, head)).body
+    return (await call_device(link, operation, device, head)).body
 
 
-async def answer(link: Link, operation: int, device: int, head: bytes) -> Frame:
+async def call_device(link: Link, operation: int, device: int, head: bytes) -> Frame:
     """Call a device and return the response frame. Raise Unavailable on failure."""
     frame = await reach(link, operation, device, head)
     if frame.status not in {wire.OK, wire.STALE}:
@@ -72,4 +72,4 @@ async def share_generation(device: Target, source: Target) -> None:
 
 
 async def _head(target: Target, operation: int, head: bytes) -> bytes | memoryview:
-    return (await answer(target.link, operation, target.device, head)).head
+    return (await call_device(target.link, operation, target.device, head)).head

@@ -16,9 +16,9 @@ from typing import NamedTuple
 from objectd import maintenance_wire
 from ring.epoch import Epoch
 from ring.policy import Policy
-from store.layout import WHOLE, layout_for
+from store.layout import FULL_COPY, layout_for
 
-Place = tuple[int, int]  # Device ID and piece number.
+PieceSlot = tuple[int, int]  # Device ID and piece number.
 # A row counts as a copy if it has this fraction of the largest row's pieces.
 FULL_SHARE = 0.99
 
@@ -27,7 +27,7 @@ class Table(NamedTuple):
     """One device's summary of its pieces and of its index ranges by partition."""
 
     pieces: dict[tuple[int, int, int], maintenance_wire.PiecesRow]
-    ranges: dict[int, maintenance_wire.RangesOfRow]
+    ranges: dict[int, maintenance_wire.RangeTallyRow]
 
 
 class Fill(NamedTuple):
@@ -71,12 +71,12 @@ def piece_work(
     """Return the fill and removal tasks for `local_devices`, most urgent first."""
     policies = {policy.id: policy for policy in epoch.policies}
     local = set(local_devices)
-    rows_by_partition: dict[tuple[int, int, bool], dict[Place, maintenance_wire.PiecesRow]] = (
+    rows_by_partition: dict[tuple[int, int, bool], dict[PieceSlot, maintenance_wire.PiecesRow]] = (
         defaultdict(dict)
     )
     for device, table in tables.items():
         for (policy_id, partition, piece), row in table.pieces.items():
-            rows_by_partition[policy_id, partition, piece == WHOLE][device, piece] = row
+            rows_by_partition[policy_id, partition, piece == FULL_COPY][device, piece] = row
     fills: list[Fill] = []
     gives: list[Release] = []
     for (policy_id, partition, is_full_copy), rows in rows_by_partition.items():
@@ -104,7 +104,7 @@ class _Partition:
         partition: int,
         *,
         whole: bool,
-        rows: Mapping[Place, maintenance_wire.PiecesRow],
+        rows: Mapping[PieceSlot, maintenance_wire.PiecesRow],
         tables: Mapping[int, Table],
     ) -> None:
         self._policy = policy
@@ -115,25 +115,25 @@ class _Partition:
         homes = [
             (device.id, piece) for device, piece in zip(devices, self._layout.pieces, strict=False)
         ]
-        self._homes = [slot for slot in homes if slot[0] in tables]
+        self._primaries = [slot for slot in homes if slot[0] in tables]
         self.misplaced = [slot for slot in rows if slot not in homes]
 
     def fills(self, local: set[int]) -> list[Fill]:
         """Return fill tasks for the local devices that may lack pieces here."""
         strays = {device for device, _ in self.misplaced}
         tasks = []
-        for home in self._homes:
+        for home in self._primaries:
             device, piece = home
             if device not in local:
                 continue
             content = self._content(home)
-            differing = {slot[0] for slot in self._homes if self._content(slot) != content}
+            differing = {slot[0] for slot in self._primaries if self._content(slot) != content}
             sources = strays | differing
             if not sources:
                 continue
             lacking = tuple(
                 slot[1]
-                for slot in self._homes
+                for slot in self._primaries
                 if self._layout.coded and self._content(slot) == content
             )
             tasks.append(
@@ -149,7 +149,7 @@ class _Partition:
             )
         return tasks
 
-    def _content(self, slot: Place) -> tuple[int, bytes]:
+    def _content(self, slot: PieceSlot) -> tuple[int, bytes]:
         row = self._rows.get(slot)
         return (0, bytes(16)) if row is None else (row.pieces, row.digest)
 
@@ -162,7 +162,7 @@ class _Partition:
 
 def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[int, list[int]]:
     """Return the peers that differ from `device`, keyed by index partition."""
-    nothing = maintenance_wire.RangesOfRow(0, 0, 0, bytes(16))
+    nothing = maintenance_wire.RangeTallyRow(0, 0, 0, bytes(16))
     local_rows = tables[device].ranges
     peers_by_partition: dict[int, list[int]] = {}
     partitions = {partition for table in tables.values() for partition in table.ranges}

@@ -28,11 +28,11 @@ from store.repair.throttle import Throttle
 RANGES_PAGE = 1000
 ROWS_PAGE = 250  # The device serves no other request while it lists a page.
 ROW_BYTES = 160  # Throttle cost of a row. A hundred rows cost as much as one small copy.
-AT_ONCE = 32  # Registers of one range copied concurrently.
-RANGES_AT_ONCE = 8
-RESTS = 200  # Pause after a comparison by name, as a multiple of its duration.
-REST_S_MAX = 600.0
-LOOK_AGAIN_S = 0.2  # Delay used to detect whether a range is being written.
+COPY_CONCURRENCY = 32  # Registers of one range copied concurrently.
+RANGE_CONCURRENCY = 8
+PAUSE_FACTOR = 200  # Pause after a comparison by name, as a multiple of its duration.
+PAUSE_S_MAX = 600.0
+RECHECK_S = 0.2  # Delay used to detect whether a range is being written.
 
 PAGE = wire.page_decoder(object)
 
@@ -88,7 +88,9 @@ class RegisterRepair:
             if peer.device == device.device:
                 continue
             try:
-                state = wire.decode_held((await self._read(peer, register, wire.WANT_BALLOT)).head)
+                state = wire.decode_replica_state(
+                    (await self._read(peer, register, wire.WANT_BALLOT)).head
+                )
             except Unavailable:
                 continue  # The other peers may be enough.
             if best is None or state.ballot > best[0]:
@@ -131,8 +133,8 @@ class RegisterRepair:
             if row.digest != local_row.digest:
                 differing.append(row)
         differing = await self._due(device, peer, differing)
-        for start in range(0, len(differing), RANGES_AT_ONCE):
-            batch = differing[start : start + RANGES_AT_ONCE]
+        for start in range(0, len(differing), RANGE_CONCURRENCY):
+            batch = differing[start : start + RANGE_CONCURRENCY]
             await asyncio.gather(*(self._pull_range(device, peer, row) for row in batch))
 
     async def _due(
@@ -144,7 +146,7 @@ class RegisterRepair:
         ]
         if not recent:
             return differing
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(RECHECK_S)
         call = wire.StatsCall([row.range_id for row in recent], [wire.ANY_CONFIG] * len(recent))
         now = wire.decode_stats(
             await call_for_body(peer.link, wire.STATS, peer.device, wire.encode(call))
@@ -177,16 +179,16 @@ class RegisterRepair:
                     if row.ballot > local_ballots.get(row.name, ZERO)
                     and not row.flags & wire.DAMAGED
                 ]
-            for start in range(0, len(lagging), AT_ONCE):
+            for start in range(0, len(lagging), COPY_CONCURRENCY):
                 copying = [
                     self._copy(device, peer, register)
-                    for register in lagging[start : start + AT_ONCE]
+                    for register in lagging[start : start + COPY_CONCURRENCY]
                 ]
                 await asyncio.gather(*copying)
             if not peer_page.truncated:
                 break
             marker = last
-        rest_s = min(REST_S_MAX, RESTS * (loop.time() - began_s))
+        rest_s = min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s))
         self._compared[device.device, peer.device, range_id] = loop.time() + rest_s
 
     async def _page(
@@ -230,7 +232,7 @@ class RegisterRepair:
         """
         range_id, name, _ = register
         frame = await self._read(peer, register, wire.WANT_ALL)
-        state = wire.decode_held(frame.head)
+        state = wire.decode_replica_state(frame.head)
         if state.ballot == ZERO or wire.digest_of(frame.body) != state.digest:
             return
         self.copied += 1
@@ -297,7 +299,7 @@ class RegisterRepair:
         frame = await _send_read(target, register, wire.WANT_BALLOT)
         if frame.status != wire.OK and not (frame.status == wire.CORRUPT and frame.head):
             raise _silent()
-        return wire.decode_held(frame.head)
+        return wire.decode_replica_state(frame.head)
 
     @staticmethod
     async def _read(target: Target, register: Register, want: int) -> Frame:

@@ -20,7 +20,7 @@ from core.errors import RingstackError
 from core.limits import MUTATION_DEADLINE_S
 from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
-from store.rebalance.catchup import CatchUp, Member, NotYet, Rows
+from store.rebalance.catchup import CatchUp, Member, QuorumNotReady, Rows
 from store.register_types import Register
 from store.registers import Registers
 from store.repair.peers import call_for_body
@@ -95,7 +95,7 @@ class Relearning(CatchUp):
     ) -> None:
         super().__init__(cluster, registers, pace, broken=frozenset())
         self._device = device
-        self._told = doubts
+        self._reported_doubts = doubts
         self._doubt = doubts[device.device]
         self.waiting = {
             partition
@@ -122,14 +122,14 @@ class Relearning(CatchUp):
         others = sorted(self._deciding(number) - {self._device.device})
         return Member(number, self._device, tuple(self._targets[device_id] for device_id in others))
 
-    def _is_fact(self, partition: Member, holders: list[Target]) -> bool:
+    def _is_chosen(self, partition: Member, holders: list[Target]) -> bool:
         """Return True if a value accepted by `holders` may be treated as chosen.
 
         If too few intact replicas remain to decide, the newest value held anywhere is the best
         available.
         """
         members = self._deciding(partition.number)
-        intact = [device_id for device_id in members if not self._told.get(device_id, 0)]
+        intact = [device_id for device_id in members if not self._reported_doubts.get(device_id, 0)]
         undecided = 2 * len(intact) <= len(members)
         return 2 * len(holders) > len(members) or (undecided and bool(holders))
 
@@ -142,14 +142,14 @@ class Relearning(CatchUp):
         }
         responders = [replica for replica, ranges in others.items() if ranges is not None]
         if local_ranges is None or not partition.majority(len(responders)):
-            raise NotYet(partition.number)
+            raise QuorumNotReady(partition.number)
         for range_id in local_ranges:
             if any(range_id in ranges for ranges in others.values() if ranges is not None):
                 continue
             page = await self._page(self._device, range_id, b"")
-            await self._forget(partition, responders, range_id, page.rows)
+            await self._delete_unreplicated(partition, responders, range_id, page.rows)
             if page.truncated:
-                raise NotYet(partition.number)  # The next attempt handles the rest.
+                raise QuorumNotReady(partition.number)  # The next attempt handles the rest.
 
     async def _names(
         self,
@@ -165,9 +165,9 @@ class Relearning(CatchUp):
         *others, local_rows = tables
         peer_names = {name for table in others for name in table}
         strays = [row for name, row in local_rows.items() if name not in peer_names]
-        await self._forget(partition, fenced, where.range_id, strays)
+        await self._delete_unreplicated(partition, fenced, where.range_id, strays)
 
-    async def _forget(
+    async def _delete_unreplicated(
         self,
         partition: Member,
         responders: Sequence[Target],
@@ -194,10 +194,10 @@ class Relearning(CatchUp):
         intact_count = 0
         for replica in responders:
             before, now = (
-                self._told.get(replica.device),
+                self._reported_doubts.get(replica.device),
                 (await _doubts(replica)).get(replica.device),
             )
             if before is None or now is None:
-                raise NotYet(partition.number)
+                raise QuorumNotReady(partition.number)
             intact_count += not (before or now)
         return partition.majority(intact_count)

@@ -26,7 +26,7 @@ R = TypeVar("R", bound=_Keyed)
 async def fetch(target: Target) -> Table:
     """Fetch one device's table, or raise Unavailable if it does not respond."""
     pieces = await _rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
-    ranges = await _rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_ranges_of)
+    ranges = await _rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_range_tallies)
     return Table(
         {(row.policy, row.partition, row.fragment): row for row in pieces},
         {row.partition: row for row in ranges},

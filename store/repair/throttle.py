@@ -20,8 +20,8 @@ IDLE_BYTES_S = 2048 * MIB
 BUSY_BYTES_S = 24 * MIB
 BUSY_BYTES_S_MIN = 256 * 1024  # Minimum rate, however scarce CPUs are.
 BUSY_CALLS_S = 2.0  # Client calls per second above which a device counts as busy.
-CALM_S = 2.0  # Time without client load before the rate returns to full speed.
-LATE_S = 0.010  # Timer delay that indicates CPU contention.
+IDLE_AFTER_S = 2.0  # Time without client load before the rate returns to full speed.
+LAG_S = 0.010  # Timer delay that indicates CPU contention.
 HALVE_EVERY_S = 0.2  # A lower rate needs this long to take effect.
 RISE = 1.03  # Rate multiplier applied for each punctual timer.
 
@@ -38,11 +38,11 @@ class Throttle:
         self._idle_bytes_s = idle_bytes_s
         self._busy_bytes_s = min(busy_bytes_s, idle_bytes_s)
         # Adaptive rate under client load, which starts low.
-        self._kind_bytes_s = self._busy_bytes_s / 8
+        self._adaptive_bytes_s = self._busy_bytes_s / 8
         self._halved_s = 0.0
         self._free_at_s = 0.0
         self._busy_until_s = 0.0
-        self._seen: dict[int, tuple[float, int]] = {}
+        self._call_counts: dict[int, tuple[float, int]] = {}
         self.limit_bytes_s: float | None = None
         self.spent_bytes = 0  # Bytes spent on pieces.
         # Bytes spent on records, which a rebalance plan does not count.
@@ -54,9 +54,9 @@ class Throttle:
             self.register_bytes += byte_count
         else:
             self.spent_bytes += byte_count
-        await self.take(byte_count)
+        await self.acquire(byte_count)
 
-    async def take(self, byte_count: int) -> None:
+    async def acquire(self, byte_count: int) -> None:
         """Wait until `byte_count` bytes of work may be done."""
         loop = asyncio.get_running_loop()
         now_s = loop.time()
@@ -68,23 +68,23 @@ class Throttle:
 
     def rate_bytes_s(self, now_s: float) -> float:
         """Return the rate in force at event loop time `now_s`."""
-        rate = self._kind_bytes_s if now_s < self._busy_until_s else self._idle_bytes_s
+        rate = self._adaptive_bytes_s if now_s < self._busy_until_s else self._idle_bytes_s
         return rate if self.limit_bytes_s is None else min(rate, self.limit_bytes_s)
 
-    def saw(self, device: int, client_calls: int, now_s: float) -> None:
+    def record_client_calls(self, device: int, client_calls: int, now_s: float) -> None:
         """Record a device's total number of client calls since it started."""
-        before_s, before = self._seen.get(device, (now_s, client_calls))
-        self._seen[device] = (now_s, client_calls)
+        before_s, before = self._call_counts.get(device, (now_s, client_calls))
+        self._call_counts[device] = (now_s, client_calls)
         passed_s = now_s - before_s
         if passed_s > 0 and (client_calls - before) / passed_s > BUSY_CALLS_S:
-            self._busy_until_s = now_s + CALM_S
+            self._busy_until_s = now_s + IDLE_AFTER_S
             self._free_at_s = min(self._free_at_s, now_s + 1.0)
 
-    def felt(self, late_s: float, now_s: float) -> None:
+    def record_lag(self, late_s: float, now_s: float) -> None:
         """Adapt the rate to a timer's delay. This is called many times a second."""
-        if late_s < LATE_S:
-            self._kind_bytes_s = min(self._busy_bytes_s, self._kind_bytes_s * RISE)
+        if late_s < LAG_S:
+            self._adaptive_bytes_s = min(self._busy_bytes_s, self._adaptive_bytes_s * RISE)
         elif now_s - self._halved_s > HALVE_EVERY_S:
             self._halved_s = now_s
             lowest = min(BUSY_BYTES_S_MIN, self._busy_bytes_s)
-            self._kind_bytes_s = max(lowest, self._kind_bytes_s / 2)
+            self._adaptive_bytes_s = max(lowest, self._adaptive_bytes_s / 2)

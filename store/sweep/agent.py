@@ -10,7 +10,7 @@ import asyncio
 import logging
 
 from core.errors import RingstackError
-from store.capacity import HURRIED_S, LOOK_S, Capacity
+from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
 from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
@@ -20,10 +20,10 @@ log = logging.getLogger("ringstack.sweep")
 
 TOMBSTONES_EVERY_S = 600.0
 # Interval for checking whether a sweep is due or a postponed one can resume.
-LOOK_EVERY_S = 600.0
+CHECK_EVERY_S = 600.0
 # An upload that takes longer may be rejected at its commit.
 SWEEP_EVERY_US = 24 * 3600 * 1_000_000
-URGENT_REST_FACTOR = 3  # Urgent passes spend at most a quarter of the time scanning records.
+URGENT_PAUSE_FACTOR = 3  # Urgent passes spend at most a quarter of the time scanning records.
 RATE_BYTES_S = 8 * 1024 * 1024
 
 
@@ -35,7 +35,7 @@ async def run_forever(cluster: Cluster, node: str) -> None:
     await asyncio.gather(_tombstones(cluster, node), _orphans(cluster, node))
 
 
-def _ours(cluster: Cluster, node: str) -> bool:
+def _is_sweeper(cluster: Cluster, node: str) -> bool:
     return cluster.epoch.devices[0].node == node
 
 
@@ -43,7 +43,7 @@ async def _tombstones(cluster: Cluster, node: str) -> None:
     sweep = Tombstones(cluster, Throttle(RATE_BYTES_S))
     while True:
         await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
-        if not _ours(cluster, node):
+        if not _is_sweeper(cluster, node):
             continue
         done = await sweep.one_pass()
         if done.names:
@@ -53,16 +53,16 @@ async def _tombstones(cluster: Cluster, node: str) -> None:
 async def _orphans(cluster: Cluster, node: str) -> None:
     sweep, room = Orphans(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
     loop = asyncio.get_running_loop()
-    next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
+    next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
-        await asyncio.sleep(LOOK_S)
-        if not _ours(cluster, node):
+        await asyncio.sleep(CACHE_S)
+        if not _is_sweeper(cluster, node):
             continue
         if await room.low_s() is not None:
             await _collect_urgently(sweep, room)
         if loop.time() < next_check_s:
             continue
-        next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
+        next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
         try:
             if await sweep.due(SWEEP_EVERY_US):
                 _log_pass(await sweep.one_pass())
@@ -82,9 +82,9 @@ async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
 
     async def wait_for_transfers() -> bool:
         nonlocal scan_start_s
-        deadline_s = loop.time() + HURRIED_S
+        deadline_s = loop.time() + LOW_SPACE_DELAY_S
         while loop.time() < deadline_s:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CACHE_S)
             if await room.low_s() is None:
                 return False
         scan_start_s = loop.time()
@@ -94,14 +94,14 @@ async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
     if result.dropped:
         _log_pass(result)
     if scan_start_s is None:
-        await asyncio.sleep(HURRIED_S)
+        await asyncio.sleep(LOW_SPACE_DELAY_S)
     else:
-        await asyncio.sleep(URGENT_REST_FACTOR * (loop.time() - scan_start_s))
+        await asyncio.sleep(URGENT_PAUSE_FACTOR * (loop.time() - scan_start_s))
 
 
 def _log_pass(result: Swept) -> None:
     log.info(
         "sweep %d: %d old blobs checked, %d dropped%s",
-        *(result.generation, result.looked_at, result.dropped),
+        *(result.generation, result.scanned, result.dropped),
         f"; put off: {result.problem}" if result.problem else "",
     )

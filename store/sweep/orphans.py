@@ -40,17 +40,17 @@ log = logging.getLogger("ringstack.sweep")
 SLICE_BLOBS = 400_000  # About 80 MB.
 BLOBS_PAGE = 5_000
 DROP_IDS = 5_000  # Per call.
-NAMED_AT_ONCE = 10_000  # Blobs of one record processed before yielding to the event loop.
+REFERENCES_PER_YIELD = 10_000  # Blobs of one record processed before yielding to the event loop.
 META_BYTES = 256  # Throttle cost of one record.
 
-Place = tuple[int, bytes]  # Partition and blob ID.
+SortKey = tuple[int, bytes]  # Partition and blob ID.
 
 
 class Swept(NamedTuple):
     """Result of a sweep pass. `problem` is why it was postponed, or empty."""
 
     generation: int
-    looked_at: int
+    scanned: int
     dropped: int
     problem: str = ""
 
@@ -78,13 +78,13 @@ class Orphans:
         self._cluster = cluster
         self._pace = pace
         self._slice_blobs = slice_blobs
-        self._careless = "sweep-without-grace" in broken
+        self._skips_grace = "sweep-without-grace" in broken
         self._tables = (False,) if "sweep-forgets-replaced" in broken else (False, True)
         self._epoch = 0
         self._generation = 0
         self._targets: dict[int, Target] = {}
-        self._begun_s = -math.inf  # When this process last began a pass.
-        self.looked_at = 0
+        self._started_s = -math.inf  # When this process last began a pass.
+        self.scanned = 0
         self.dropped = 0
 
     async def due(self, every_us: int) -> bool:
@@ -98,8 +98,8 @@ class Orphans:
             Unavailable: A device does not respond.
         """
         states = (await self._states()).values()
-        since_us = self._cluster.env.wall_us() - max(state.begun_us for state in states)
-        passed_us = (asyncio.get_running_loop().time() - self._begun_s) * 1e6
+        since_us = self._cluster.env.wall_us() - max(state.started_us for state in states)
+        passed_us = (asyncio.get_running_loop().time() - self._started_s) * 1e6
         is_time = passed_us >= every_us and not 0 <= since_us < every_us
         return _unfinished(states) is not None or is_time
 
@@ -110,11 +110,11 @@ class Orphans:
             may_sweep: Awaited after the generation has been raised. If it returns False, the pass
                 ends without deleting anything.
         """
-        self.looked_at = self.dropped = self._generation = 0
+        self.scanned = self.dropped = self._generation = 0
         problem = ""
         try:
             await self._begin()
-            self._begun_s = asyncio.get_running_loop().time()
+            self._started_s = asyncio.get_running_loop().time()
             try:
                 if may_sweep is None or await may_sweep():
                     await self._sweep()
@@ -126,7 +126,7 @@ class Orphans:
         except RingstackError as error:
             problem = error.message
             log.info("the sweep is postponed: %s", problem)
-        return Swept(self._generation, self.looked_at, self.dropped, problem)
+        return Swept(self._generation, self.scanned, self.dropped, problem)
 
     # -- Beginning and ending a pass --------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Orphans:
         for target in self._targets.values():
             frame = await self._call(target, wire.BEGIN_SWEEP, maintenance_wire.SweepCall(number))
             state = maintenance_wire.decode_generation(frame.head)
-            if state.number != number or not state.whole:
+            if state.number != number or not state.complete:
                 self._generation = number
                 await self._end()
                 raise Unavailable(
@@ -168,7 +168,7 @@ class Orphans:
         frame = await peers.reach(target.link, operation, target.device, head)
         if (
             frame.status == wire.CORRUPT
-            and isinstance(call, maintenance_wire.NamingCall)
+            and isinstance(call, maintenance_wire.ReferencesCall)
             and call.replaced
         ):
             raise Corrupt("Spoiled", f"device {target.device} has lost a record that was replaced")
@@ -184,7 +184,7 @@ class Orphans:
         after = b""
         while True:
             old, after = await self._slice(after)
-            self.looked_at += len(old)
+            self.scanned += len(old)
             if old:
                 await self._exclude_referenced(old)
             if old:
@@ -197,7 +197,7 @@ class Orphans:
         limit = max(1, self._slice_blobs // max(1, len(self._targets)))
         candidates: dict[bytes, _Candidate] = {}
         young: set[bytes] = set()
-        ends: list[Place] = []
+        ends: list[SortKey] = []
         for target in self._targets.values():
             end = await self._list(target, after, limit, candidates, young)
             if end is not None:
@@ -208,7 +208,7 @@ class Orphans:
             return candidates, b""
         end = min(ends)
         return {
-            blob: candidate for blob, candidate in candidates.items() if self._place(blob) <= end
+            blob: candidate for blob, candidate in candidates.items() if self._sort_key(blob) <= end
         }, end[1] + b"\xff"
 
     async def _list(
@@ -218,7 +218,7 @@ class Orphans:
         limit: int,
         candidates: dict[bytes, _Candidate],
         young: set[bytes],
-    ) -> Place | None:
+    ) -> SortKey | None:
         """Add a device's blobs; return where the listing stopped, or None at its end."""
         count = 0
         while True:
@@ -227,7 +227,7 @@ class Orphans:
             )
             page = maintenance_wire.decode_blobs(frame.body)
             for row in page:
-                if row.stamp >= self._generation - 1 and not self._careless:
+                if row.stamp >= self._generation - 1 and not self._skips_grace:
                     young.add(row.blob)
                 else:
                     candidate = candidates.setdefault(row.blob, _Candidate([]))
@@ -238,10 +238,10 @@ class Orphans:
                 return None
             after = page[-1].blob + bytes((page[-1].fragment,))
             if count >= limit:
-                return self._place(page[-1].blob)
+                return self._sort_key(page[-1].blob)
             await self._pace.spend(0)
 
-    def _place(self, blob: bytes) -> Place:
+    def _sort_key(self, blob: bytes) -> SortKey:
         return self._cluster.epoch.partition(blob), blob
 
     # -- Marking ----------------------------------------------------------------------------------
@@ -254,18 +254,18 @@ class Orphans:
         """
         for target in self._targets.values():
             for replaced in self._tables:
-                async for page in self._naming(target, replaced=replaced):
+                async for page in self._references(target, replaced=replaced):
                     for row in page:
-                        await _spare(old, row.meta)
+                        await _exclude_blobs_of(old, row.meta)
 
-    async def _naming(
+    async def _references(
         self, target: Target, *, replaced: bool
-    ) -> AsyncIterator[list[maintenance_wire.NamingRow]]:
+    ) -> AsyncIterator[list[maintenance_wire.ReferencingRecord]]:
         after = b""
         while True:
-            call = maintenance_wire.NamingCall(self._generation, replaced, after)
-            frame = await self._call(target, wire.NAMING, call)
-            page = maintenance_wire.decode_naming(frame.body)
+            call = maintenance_wire.ReferencesCall(self._generation, replaced, after)
+            frame = await self._call(target, wire.REFERENCES, call)
+            page = maintenance_wire.decode_references(frame.body)
             yield page.rows
             await self._pace.spend(sum(len(row.meta) for row in page.rows) + META_BYTES)
             after = page.after
@@ -276,13 +276,13 @@ class Orphans:
 
     async def _drop(self, orphans: dict[bytes, _Candidate]) -> None:
         """Drop the orphans from each device, unless they were touched since the listing."""
-        await self._states_again()
+        await self._check_ring_unchanged()
         by_device: dict[int, list[bytes]] = {}
         for blob, candidate in orphans.items():
             for device in candidate.devices:
                 by_device.setdefault(device, []).append(blob)
-        below = 0 if self._careless else self._generation - 1
-        if not below and not self._careless:
+        below = 0 if self._skips_grace else self._generation - 1
+        if not below and not self._skips_grace:
             return
         for device, blobs in by_device.items():
             for start in range(0, len(blobs), DROP_IDS):
@@ -290,7 +290,7 @@ class Orphans:
                 await self._call(self._targets[device], wire.DROP_BLOBS, call)
         self.dropped += len(orphans)
 
-    async def _states_again(self) -> None:
+    async def _check_ring_unchanged(self) -> None:
         """Check that every device still has the ring that the pass began with."""
         for target in self._targets.values():
             await self._call(target, wire.GENERATION)
@@ -302,12 +302,12 @@ def _unfinished(states: Collection[maintenance_wire.GenerationState]) -> int | N
     Every device in that generation must still know which records it held.
     """
     number = max(state.number for state in states)
-    is_intact = all(state.whole for state in states if state.number == number)
+    is_intact = all(state.complete for state in states if state.number == number)
     return number if number and is_intact else None
 
 
-async def _spare(old: dict[bytes, _Candidate], meta: bytes) -> None:
+async def _exclude_blobs_of(old: dict[bytes, _Candidate], meta: bytes) -> None:
     for number, extent in enumerate(names.blobs_of(meta), 1):
         old.pop(extent.blob, None)
-        if number % NAMED_AT_ONCE == 0:
+        if number % REFERENCES_PER_YIELD == 0:
             await asyncio.sleep(0)

@@ -33,7 +33,7 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.sweep")
 
 RANGES_PAGE = 500
-NAMES_AT_ONCE = 500  # A call's header must fit in one frame.
+NAMES_PER_CALL = 500  # A call's header must fit in one frame.
 # No proposer checks for its own earlier write after this long.
 OLDER_THAN_US = 10 * LINEAGE_WINDOW_US
 EVERYTHING = b"\xff" * 16
@@ -113,7 +113,9 @@ class Tombstones:
             return []
         stats = await self._stats(device, ranges)
         return [
-            range_id for range_id, row in zip(ranges, stats, strict=True) if row.held > row.count
+            range_id
+            for range_id, row in zip(ranges, stats, strict=True)
+            if row.stored_count > row.count
         ]
 
     @staticmethod
@@ -136,7 +138,7 @@ class Tombstones:
             page = maintenance_wire.decode_tombstones(
                 await call_replica(targets[0], wire.TOMBSTONES, head)
             )
-            names = self._worth_it(page.rows)
+            names = self._old_enough(page.rows)
             if names:
                 highest = max(ballot for _, ballot in names)
                 if highest > floor:
@@ -145,12 +147,14 @@ class Tombstones:
                     )
                     floor = highest
                 had = b"" if "tombstone-early" in self._broken else had_by_all(highest)
-                await self._forget(targets, maintenance_wire.RowsCall(range_id, config, names, had))
+                await self._reclaim(
+                    targets, maintenance_wire.RowsCall(range_id, config, names, had)
+                )
             if not page.after:
                 return
             after = page.after
 
-    def _worth_it(self, names: Sequence[Name]) -> list[Name]:
+    def _old_enough(self, names: Sequence[Name]) -> list[Name]:
         """Return the tombstones that are too old for any proposer to look up.
 
         A ballot ahead of the wall clock came from a proposer that had seen such ballots. Its age is
@@ -168,9 +172,9 @@ class Tombstones:
     async def _raise_floor(self, targets: Sequence[Target], call: maintenance_wire.Floor) -> None:
         await self._call_all(targets, wire.FLOOR, call, bytes)
 
-    async def _forget(self, targets: Sequence[Target], call: maintenance_wire.RowsCall) -> None:
-        for start in range(0, len(call.rows), NAMES_AT_ONCE):
-            names = call.rows[start : start + NAMES_AT_ONCE]
+    async def _reclaim(self, targets: Sequence[Target], call: maintenance_wire.RowsCall) -> None:
+        for start in range(0, len(call.rows), NAMES_PER_CALL):
+            names = call.rows[start : start + NAMES_PER_CALL]
             part = msgspec.structs.replace(call, rows=names)
             presence_by_device = await self._call_all(
                 targets, wire.HOLDS, part, maintenance_wire.decode_have

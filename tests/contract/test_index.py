@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from core.errors import Corrupt
 from objectd.index import rows
 from objectd.index.interface import FORMAT, Index
-from objectd.index.lmdb import CLEAN, LEFT, STARTS, LmdbIndex
+from objectd.index.lmdb import CLEAN, LAST_STATE, STARTS, LmdbIndex
 from objectd.index.memory import MemoryIndex
 from tests.support.small_disk import fill, small_disk
 
@@ -350,7 +350,7 @@ def test_a_copy_of_an_open_index_is_not_trusted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-@pytest.mark.parametrize("names", [("data.mdb",), ("data.mdb", CLEAN, LEFT)])
+@pytest.mark.parametrize("names", [("data.mdb",), ("data.mdb", CLEAN, LAST_STATE)])
 def test_copy_restored_over_index_is_not_trusted(
     tmp_path: Path, names: tuple[str, ...], clean: bool
 ) -> None:

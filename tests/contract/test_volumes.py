@@ -39,7 +39,7 @@ SMALL = Tuning(
     small_count=12,
     small_quiet=6,
     small_dead=4,
-    look_every=1,
+    check_every=1,
     replay_ahead=4,
     cache_bytes=256 * 1024,
     pieces_max=8,
@@ -159,7 +159,7 @@ def unexpected_callback(_durable: bool) -> None:
 
 
 async def synced(disk: Disk) -> None:
-    disk.take(0, bytes(B), unexpected_callback)
+    disk.try_write(0, bytes(B), unexpected_callback)
     await disk.flush()
 
 
@@ -172,7 +172,7 @@ def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> No
         model, accepted = bytearray(MIB), 0
         for number in range(300):
             offset, data = number * 13 % 200 * B, fill(number, (1 + number % 3) * B)
-            if disk.take(offset, data, unexpected_callback):
+            if disk.try_write(offset, data, unexpected_callback):
                 accepted += 1
                 model[offset : offset + len(data)] = data
             if number % 50 == 7:
@@ -180,7 +180,7 @@ def test_small_writes_can_be_accepted_synchronously(on_volumes: OnVolumes) -> No
         assert accepted > 100
         assert await read_all(disk) == model
         with pytest.raises(Refused):
-            disk.take(MIB - B, bytes(2 * B), unexpected_callback)
+            disk.try_write(MIB - B, bytes(2 * B), unexpected_callback)
         await volumes.attach("v", "another")
         for _ in range(2):  # The second attempt fails immediately.
             with pytest.raises(Fenced):
@@ -734,8 +734,8 @@ def test_services_cannot_access_each_others_volumes(on_volumes: OnVolumes) -> No
             await owner.describe("c")
         assert (await volumes.describe("c")).parent == "v"
         assert await (await other.view("c")).read(0, B) == fill(1, B)
-        assert [volume.id for volume in await other.everything()] == ["c"]
-        all_volumes = [(volume.id, volume.service) for volume in await volumes.everything()]
+        assert [volume.id for volume in await other.list_all()] == ["c"]
+        all_volumes = [(volume.id, volume.service) for volume in await volumes.list_all()]
         assert all_volumes == [("c", "theirs"), ("v", "ours")]
 
     on_volumes(work)

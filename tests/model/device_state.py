@@ -98,11 +98,11 @@ def state_of(device: Device) -> State:
         row = rows.unpack_register(value)
         assert not row.damaged
         name = row.name or key[17:]
-        raw = device.log.read_record(row.place)
+        raw = device.log.read_record(row.position)
         header = records.decode_header(raw)
         logged, _ = records.check_prefix(raw, header)
         assert logged == key[1:17] + name, "a row points at another record"
-        body = raw[row.place.length - row.total_body_bytes :]
+        body = raw[row.position.length - row.total_body_bytes :]
         assert wire.digest_of(body) == row.digest
         front = row.summary_bytes + row.meta_bytes
         register = StoredRegister(
@@ -119,11 +119,11 @@ def state_of(device: Device) -> State:
         state.registers[key[1:17], name] = register
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         blob = rows.unpack_blob(value)
-        raw = device.log.read_record(blob.place)
+        raw = device.log.read_record(blob.position)
         logged, head = records.check_prefix(raw, records.decode_header(raw))
         assert logged == key[rows.PARTITIONED_BYTES :]
         assert int.from_bytes(key[1:5], "big") == device.partition_of(logged[:16])
-        body = raw[blob.place.length - blob.body_bytes :]
+        body = raw[blob.position.length - blob.body_bytes :]
         assert records.decode_blob_head(head).sums == block_sums(body)
         state.blobs[logged[:16], logged[16]] = body
     for range_id in device.ranges():
@@ -161,7 +161,7 @@ def check_derived(device: Device, state: State) -> None:
             rows.register_digest(name, register.ballot) for name, register in in_range.items()
         ]
         assert stats.digest == rows.fold(bytes(16), *digests)
-        assert stats.held == len(in_range)
+        assert stats.stored_count == len(in_range)
         ballots = [register.ballot for register in in_range.values()]
         # The top ballot also covers purged registers.
         assert stats.top >= max([*ballots, stats.floor])
@@ -174,10 +174,10 @@ def check_derived(device: Device, state: State) -> None:
     check_tallies(device)
     live_bytes: dict[int, int] = defaultdict(int)
     for _, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
-        position = rows.unpack_register(value).place
+        position = rows.unpack_register(value).position
         live_bytes[position.segment] += position.length
     for _, value in device.index.scan(rows.BLOB_TABLE, b"C"):
-        position = rows.unpack_blob(value).place
+        position = rows.unpack_blob(value).position
         live_bytes[position.segment] += position.length
     for number in device.log.segments:
         assert device.segment_live(number) == live_bytes[number], f"segment {number}"
@@ -200,7 +200,9 @@ def check_tallies(device: Device) -> None:
         where = rows.range_tally_key(device.partition_of(range_id))
         count, size, digest = ranges[where]
         folded = rows.fold(digest, rows.range_digest(range_id, stats))
-        ranges[where] = rows.PartitionDigest(count + (not stats.empty), size + stats.held, folded)
+        ranges[where] = rows.PartitionDigest(
+            count + (not stats.empty), size + stats.stored_count, folded
+        )
     for table, counted in ((rows.PIECE_TALLY_TABLE, pieces), (rows.RANGE_TALLY_TABLE, ranges)):
         entries = device.index.scan(table, rows.after_table(table))
         stored_tallies = {key: rows.unpack_tally(value) for key, value in entries}

@@ -383,10 +383,10 @@ class MemoryStore:
             await asyncio.sleep(0)
             yield stored_object.inline[offset : min(end, offset + 65536)]
 
-    def near(self, stored_object: StoredObject) -> None:
+    def local_reader(self, stored_object: StoredObject) -> None:
         del stored_object
 
-    async def read_stretches(
+    async def read_byte_ranges(
         self, spans: Sequence[tuple[StoredObject, int, int]]
     ) -> list[Buffer | None]:
         return [

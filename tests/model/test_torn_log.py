@@ -203,7 +203,7 @@ def test_bad_byte_in_synced_body_affects_only_its_record(sealed: bool) -> None:
             for (blob, fragment), content in built.states[-1].blobs.items():
                 blob_row = device.blob(blob, fragment)
                 assert blob_row is not None
-                body = device.log.read_record(blob_row.place)[-blob_row.body_bytes :]
+                body = device.log.read_record(blob_row.position)[-blob_row.body_bytes :]
                 bad += body != content
             assert damaged + bad == cost
             assert device.stats(RANGE).live_count == 4
@@ -229,8 +229,11 @@ def test_flipped_bit_affects_at_most_one_record(sealed: bool) -> None:
             assert row.damaged or row.summary + row.meta == record.summary + record.meta
         for (blob, fragment), content in final.blobs.items():
             blob_row = device.blob(blob, fragment)
-            if blob_row is not None and not 0 <= at - blob_row.place.offset < blob_row.place.length:
-                assert device.log.read_record(blob_row.place)[-blob_row.body_bytes :] == content
+            if (
+                blob_row is not None
+                and not 0 <= at - blob_row.position.offset < blob_row.position.length
+            ):
+                assert device.log.read_record(blob_row.position)[-blob_row.body_bytes :] == content
 
 
 @pytest.mark.parametrize(("hole_bytes", "filler"), [(40, b"?"), (40, b"\0"), (400, b"\0")])
@@ -546,8 +549,8 @@ def test_corrupt_kind_byte_never_silently_loses_a_record(kind: int, more: bool) 
         original_files = dict(platter.files)
         for met in list(device.log.scan(1)):
             platter.files = {path: bytearray(data) for path, data in original_files.items()}
-            platter.files[SEGMENT][met.place.offset + len(records.MAGIC)] = kind
-            platter.files[SEGMENT][met.place.offset + 16] ^= 0xFF * more
+            platter.files[SEGMENT][met.position.offset + len(records.MAGIC)] = kind
+            platter.files[SEGMENT][met.position.offset + 16] ^= 0xFF * more
             again = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
             has_all = again.stored_ceiling_us == 10**17 and again.register(RANGE, b"n") is not None
             assert (again.state.doubt or has_all) if more else has_all

@@ -72,10 +72,10 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
         return
     assert isinstance(judged, QuorumValue)
     best = max(yes.values())
-    assert judged.held.ballot == best
+    assert judged.state.ballot == best
     same = sum(ballot == best for ballot in yes.values())
     assert judged.confirmed == (same * 2 > count)
-    settled = propose.ReadJudge(plain(count), wants).settled(replies)
+    settled = propose.ReadEvaluator(plain(count), wants).is_decided(replies)
     assert settled == (judged.confirmed and judged.complete)
 
 
@@ -84,12 +84,12 @@ def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
     """Bytes come only from a replica with the chosen ballot, and full bodies are verified."""
     count, replies, wants, _ = round_
     judged = propose.evaluate_replies(replies, plain(count), wants)
-    if not isinstance(judged, QuorumValue) or not judged.complete or judged.held.ballot == ZERO:
+    if not isinstance(judged, QuorumValue) or not judged.complete or judged.state.ballot == ZERO:
         return
     body = bytes(judged.body)
     assert len(body) in {len(SUMMARY + META), len(SUMMARY + META + INLINE) + 8}
     if len(body) > len(SUMMARY + META):
-        assert body == SUMMARY + META + INLINE + judged.held.ballot[-8:]
+        assert body == SUMMARY + META + INLINE + judged.state.ballot[-8:]
 
 
 @given(rounds())
@@ -98,7 +98,7 @@ def test_rejection_is_never_counted_as_grant(round_) -> None:
     count, replies, _, yes = round_
     blockers = propose.blocked(replies, count)
     refused = [f for f in replies.values() if f.status == wire.REFUSED]
-    expected = max((wire.decode_refusal(f.head).ballot for f in refused), default=ZERO)
+    expected = max((wire.decode_rejection(f.head).ballot for f in refused), default=ZERO)
     assert blockers.above == expected
     assert blockers.full == any(frame.status == wire.FULL for frame in replies.values())
     full = sum(frame.status == wire.FULL for frame in replies.values())

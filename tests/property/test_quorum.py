@@ -55,13 +55,13 @@ def test_write_state_is_correct_for_any_event_order(
             used.add(following.device)
             at_work.append(following)
         assert write.done == (len(durable) >= needed)
-        assert not (write.done and write.hopeless)
+        assert not (write.done and write.cannot_succeed)
         assert write.full == was_full
         possible = set(durable) | {pending.piece for pending in at_work}
-        assert write.hopeless == (len(possible) < needed)
-        assert write.hopeless or not was_hopeless, "hopeless is final"
-        was_hopeless = write.hopeless
-    assert write.done or write.hopeless
+        assert write.cannot_succeed == (len(possible) < needed)
+        assert write.cannot_succeed or not was_hopeless, "hopeless is final"
+        was_hopeless = write.cannot_succeed
+    assert write.done or write.cannot_succeed
 
 
 @given(st.integers(1, 32))

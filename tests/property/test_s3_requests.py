@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core.http.server import Body, Request
-from proxy.s3.app import S3Front
+from proxy.s3.app import S3Api
 from proxy.s3.xml import parse
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import StaticGate
@@ -119,7 +119,7 @@ def test_no_signed_request_causes_internal_error(
 
     env = FixedEnv()
     store = MemoryStore(env.wall_us, POLICIES)
-    front = S3Front(store, env, StaticGate(env, CREDENTIALS))
+    front = S3Api(store, env, StaticGate(env, CREDENTIALS))
     signer = Signer("localhost")
     signer.now = datetime.fromtimestamp(1_700_000_000, UTC)
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from core.http.server import Body, Request, Response
 from core.real import RealEnv
-from proxy.swift.app import SwiftFront
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
@@ -47,9 +47,9 @@ async def furnish(store: MemoryStore) -> None:
         await store.put_object(where, body_of(data), lambda d, a=attributes: Draft("t/x", a))
 
 
-def front() -> SwiftFront:
+def front() -> SwiftApi:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftApi(store, ENV, StaticGate(ENV, CREDENTIALS))
     asyncio.run(furnish(store))
     return swift_front
 
@@ -211,7 +211,7 @@ def test_no_request_sequence_causes_internal_error(calls):
 
 async def play(calls) -> None:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftFront(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftApi(store, ENV, StaticGate(ENV, CREDENTIALS))
     await furnish(store)
     for method, path, query, headers, body, signed in calls:
         given_headers = {b"host": b"h", **dict(headers)}

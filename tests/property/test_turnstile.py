@@ -32,7 +32,7 @@ def test_lock_is_exclusive_and_granted_in_arrival_order(plan) -> None:
     async def visit(gate: KeyedLock, number: int, key: str, at: int, hold: int, patience: int):
         await asyncio.sleep(at / 1000 + number / 1e6)
         arrived[key].append(number)
-        async with gate.turn(key, patience / 1000):
+        async with gate.hold(key, patience / 1000):
             inside[key] += 1
             assert inside[key] == 1
             served[key].append(number)
@@ -66,9 +66,9 @@ def test_waiting_for_lock_times_out() -> None:
 
     async def work(_: World) -> str:
         gate = KeyedLock()
-        async with gate.turn("k", 1):
+        async with gate.hold("k", 1):
             try:
-                async with gate.turn("k", 0.1):
+                async with gate.hold("k", 0.1):
                     return "entered"
             except TimeoutError:
                 return "refused"

@@ -18,7 +18,7 @@ from volume.checkpoint import (
     decode_root,
     encode_delta,
     encode_root,
-    pack_places,
+    pack_leaf_addresses,
 )
 from volume.entry import DATA, END, MOVE, Entry, Written, decode_footer, encode_footer
 from volume.leaf import Leaf
@@ -98,11 +98,11 @@ places = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1
 @given(st.dictionaries(st.integers(0, 1 << 18), places, max_size=10), st.binary(max_size=50))
 def test_root_round_trips(found: dict[int, LeafAddress], front: bytes) -> None:
     """The address of every leaf is preserved."""
-    leaf_parts, rows = pack_places(found)
+    leaf_parts, rows = pack_leaf_addresses(found)
     root = Root(7, 8, 9, 64, leaf_parts, rows, b"ledger")
     again = decode_root(front + encode_root(root))
     assert again == root
-    assert again.places() == found
+    assert again.leaf_addresses() == found
 
 
 checkpoints = st.builds(

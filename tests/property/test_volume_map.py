@@ -9,7 +9,7 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay
+from volume.batch import ZERO_RUN_BLOCKS, Batch, cut_zeros, overlay
 from volume.block_address import HOLE, NEVER, address_of, holds_data
 from volume.branch import BranchTable, Row
 from volume.contract import BLOCK_BYTES
@@ -67,10 +67,10 @@ def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact
         assert displaced == lost
         if compact:
             extents.coarsen()
-    assert [extents.place(block) for block in range(BLOCKS)] == model
-    assert extents.places(0, BLOCKS).tolist() == model
+    assert [extents.address(block) for block in range(BLOCKS)] == model
+    assert extents.addresses(0, BLOCKS).tolist() == model
     spread = [
-        run.place + number * run.data
+        run.address + number * run.data
         for run in extents.runs(0, BLOCKS)
         for number in range(run.length)
     ]
@@ -82,7 +82,7 @@ def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact
     assert extents.live() == counts
     for leaf in extents.leaves.values():
         again = Leaf.decode(LEAF, leaf.encode())
-        assert again.places(0, LEAF).tolist() == leaf.places(0, LEAF).tolist()
+        assert again.addresses(0, LEAF).tolist() == leaf.addresses(0, LEAF).tolist()
 
 
 def test_adjacent_runs_are_merged() -> None:
@@ -98,7 +98,7 @@ def test_adjacent_runs_are_merged() -> None:
 
 def test_regular_leaf_stores_one_number_per_extent() -> None:
     """A 64 KiB extent takes four bytes, also after it is split and merged again."""
-    leaf = Leaf.suited(1024, 0, 16, address_of(5, 0))
+    leaf = Leaf.for_run(1024, 0, 16, address_of(5, 0))
     for number in range(64):
         leaf.assign(number * 16, 16, address_of(5 + number, 16 * (number % 60)))
     assert (leaf.granule, leaf.memory_bytes) == (16, 64 * 4)
@@ -115,7 +115,7 @@ def batch_work(draw: Any) -> list[tuple[str, int, int, int]]:
         (
             draw(st.sampled_from(["write", "write", "zero"])),
             draw(st.integers(0, 30)),
-            draw(st.integers(1, 6) | st.integers(ZERO_STRETCH - 1, ZERO_STRETCH + 4)),
+            draw(st.integers(1, 6) | st.integers(ZERO_RUN_BLOCKS - 1, ZERO_RUN_BLOCKS + 4)),
             draw(st.integers(1, 255)),
         )
         for _ in range(draw(st.integers(0, 20)))
@@ -166,9 +166,9 @@ def test_batch_does_not_retain_mostly_unused_buffer() -> None:
     class Buffer(bytearray):
         """A bytearray that supports weak references."""
 
-    buffer, batch = Buffer(64 * ZERO_STRETCH * BLOCK_BYTES), Batch()
+    buffer, batch = Buffer(64 * ZERO_RUN_BLOCKS * BLOCK_BYTES), Batch()
     watched = weakref.ref(buffer)
-    batch.write(0, memoryview(buffer)[: ZERO_STRETCH * BLOCK_BYTES])
+    batch.write(0, memoryview(buffer)[: ZERO_RUN_BLOCKS * BLOCK_BYTES])
     del buffer
     assert watched() is None
 
@@ -190,14 +190,14 @@ def test_ledger_counts_match_map_references(
         offset, written = 0, []
         move = data.draw(st.booleans())
         for block, length in pieces:
-            source = int(progress.map.place(block)) if move else 0
+            source = int(progress.map.address(block)) if move else 0
             written.append(Written(block, length, offset, source, 1))
             offset += length
         entry = Entry(MOVE if move else DATA, "0" * 16, number, number, 0, offset, written)
         progress.apply(entry)
         ledger, live = progress.ledger, progress.map.live()
         assert ledger.live_blocks == sum(live.values())
-        assert ledger.deaths.keys() == {
+        assert ledger.dead_since.keys() == {
             sequence for sequence in range(1, number + 1) if sequence not in live
         }
         sizes = {
@@ -207,13 +207,13 @@ def test_ledger_counts_match_map_references(
         assert ledger.blocks == sum(sizes.values())
         assert ledger.garbage(0) == sum(sizes[sequence] - live[sequence] for sequence in live)
         again = Ledger.decode(ledger.encode(), live)
-        assert (again.deaths, again.blocks, again.live_blocks, again.dead_blocks) == (
-            ledger.deaths,
+        assert (again.dead_since, again.blocks, again.live_blocks, again.dead_blocks) == (
+            ledger.dead_since,
             ledger.blocks,
             ledger.live_blocks,
             ledger.dead_blocks,
         )
-        assert ledger.dead_blocks == sum(sizes[sequence] for sequence in ledger.deaths)
+        assert ledger.dead_blocks == sum(sizes[sequence] for sequence in ledger.dead_since)
 
 
 @given(
@@ -227,7 +227,7 @@ def test_objects_needed_by_retained_position_are_not_removable(
     """This covers its data and the entries that recovery replays after its checkpoint."""
     ledger = Ledger(1)
     for number in sorted(lives):
-        ledger.born(number, 1, moved=False)
+        ledger.add_entry(number, 1, moved=False)
         ledger.gained(number, 1)
         ledger.lost({number: 1}, number + lives[number])
     retained = [RetainedPosition(position, max(0, position - behind)) for position, behind in pins]
@@ -278,9 +278,11 @@ def test_only_zero_stretches_are_cut_out(block: int, kinds: list[bool]) -> None:
         at += count
         if zero:
             assert all(kinds[low - block : at - block])
-            assert low % ZERO_STRETCH == 0
-            assert count % ZERO_STRETCH == 0
+            assert low % ZERO_RUN_BLOCKS == 0
+            assert count % ZERO_RUN_BLOCKS == 0
     assert at == block + len(kinds)
-    for low in range(-(-block // ZERO_STRETCH) * ZERO_STRETCH, at - ZERO_STRETCH + 1, ZERO_STRETCH):
-        if all(kinds[low - block : low - block + ZERO_STRETCH]):
+    for low in range(
+        -(-block // ZERO_RUN_BLOCKS) * ZERO_RUN_BLOCKS, at - ZERO_RUN_BLOCKS + 1, ZERO_RUN_BLOCKS
+    ):
+        if all(kinds[low - block : low - block + ZERO_RUN_BLOCKS]):
             assert any(zero and first <= low < first + count for first, count, zero in stretches)

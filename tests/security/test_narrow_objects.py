@@ -14,7 +14,7 @@ from core.auth.identity import Identity as Verified
 from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.caller import caller_of
-from proxy.swift.app import SwiftFront
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticGate
@@ -44,7 +44,7 @@ class Cloud:
         env = RealEnv()
         policy = Policy(0, "gold", "replicated", replicas=3, is_default=True)
         self.gate = StaticGate(env, CREDENTIALS)
-        self.front = SwiftFront(MemoryStore(env.wall_us, (policy,)), env, self.gate)
+        self.front = SwiftApi(MemoryStore(env.wall_us, (policy,)), env, self.gate)
 
     def add_caller(self, token: str, verified: Verified, *rules: tuple[str, str]) -> None:
         """Register a caller. `rules` are (method, path) access rules for its token."""

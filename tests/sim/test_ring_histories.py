@@ -140,7 +140,7 @@ def test_growth_that_cannot_finish_is_rolled_back() -> None:
         await years.until(lambda: years.keeper.epoch.joint)
         await years.put("b")
         years.keeper.goal = years.cluster.draft
-        years.keeper.turning_back = True
+        years.keeper.aborting = True
         await years.arrive()
         assert years.keeper.epoch.index_replicas == 2
         assert {device.id for device in years.keeper.epoch.devices} == {0, 1}
@@ -190,7 +190,7 @@ def test_cluster_continues_after_losing_two_of_five_machines() -> None:
         before = years.keeper.epoch
         assert before.without_majority({0}) == 0
         assert before.without_majority({0, 1}) > 0
-        years.keeper.epoch = before.going_on_without({0, 1})
+        years.keeper.epoch = before.with_lost_devices({0, 1})
         await asyncio.sleep(3)
         assert await years.get() == {"a"}
         await years.put("b")
@@ -219,7 +219,7 @@ def test_cluster_continues_after_losing_one_of_two_disks() -> None:
         await years.put("a")
         await asyncio.sleep(3)
         years.cluster.nodes[0].wipe()
-        years.keeper.epoch = years.keeper.epoch.going_on_without({0})
+        years.keeper.epoch = years.keeper.epoch.with_lost_devices({0})
         await asyncio.sleep(3)
         assert await years.get() == {"a"}
         years.want(1, 2)
@@ -243,7 +243,7 @@ def test_survivors_continue_although_one_is_in_doubt() -> None:
         years.cluster.nodes[1].device().begin_doubt()
         await asyncio.sleep(10)
         assert years.cluster.nodes[1].device().state.doubt
-        years.keeper.epoch = years.keeper.epoch.going_on_without({0})
+        years.keeper.epoch = years.keeper.epoch.with_lost_devices({0})
         await years.until(lambda: not years.cluster.nodes[1].device().state.doubt)
         assert await years.get() == {"a"}
         years.want(1, 2, 3)

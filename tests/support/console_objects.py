@@ -21,12 +21,12 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
-from proxy.authenticator import LinkGate
+from proxy.authenticator import RpcAuthenticator
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.router import Router
-from proxy.s3.app import S3Front
-from proxy.swift.app import SwiftFront
+from proxy.s3.app import S3Api
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from sim.plane.site import SilentLog
 from tests.model.memory_store import MemoryStore
@@ -37,7 +37,7 @@ POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
 class DirectLink:
     """An in-process replacement for `core.auth.identity_client.IdentityLink`.
 
-    It has the methods that `proxy.authenticator.LinkGate` uses.
+    It has the methods that `proxy.authenticator.RpcAuthenticator` uses.
     """
 
     def __init__(self, authority: Service) -> None:
@@ -74,8 +74,8 @@ class Objects:
         masters = FixedMasters(b"m" * 32)
         model = MemoryStore(env.wall_us, POLICIES)
         store = EncryptedStore(model, env, masters, StoredKeys(model, env, masters))
-        gate = LinkGate(cast("IdentityLink", DirectLink(authority)))
-        dialects = S3Front(store, env, gate, region=region), SwiftFront(store, env, gate)
+        gate = RpcAuthenticator(cast("IdentityLink", DirectLink(authority)))
+        dialects = S3Api(store, env, gate, region=region), SwiftApi(store, env, gate)
         self._front = Router(env, *dialects, metrics=Metrics(), access=SilentLog())
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []

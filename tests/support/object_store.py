@@ -9,7 +9,7 @@ from core.api.client import Reply
 from core.env import Env
 from core.http.message import Request
 from core.rpc.service_server import read_response_body
-from proxy.swift.app import SwiftFront
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import Claims, RootCredentials, StaticGate, seal
@@ -26,7 +26,7 @@ class ObjectStore:
             env.wall_us, (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
         )
         self._env = env
-        self._front = SwiftFront(store, env, StaticGate(env, root))
+        self._front = SwiftApi(store, env, StaticGate(env, root))
 
     async def token_for(self, project_id: str, user_id: str) -> str:
         """Return the result of `token_of`, for callers that need a coroutine."""

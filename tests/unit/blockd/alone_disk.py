@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from volume.contract import Taken, Told
+from volume.contract import WriteAcceptance, WriteCallback
 from volume.memory import MemoryDisk
 
 
 class AloneDisk(MemoryDisk):
     """Disk that accepts writes and lets the test trigger their acknowledgement."""
 
-    told: Told
+    told: WriteCallback
 
-    def take(self, offset: int, data: bytes | memoryview, acknowledge: Told) -> Taken:
-        super().take(offset, data, acknowledge)
+    def try_write(
+        self, offset: int, data: bytes | memoryview, acknowledge: WriteCallback
+    ) -> WriteAcceptance:
+        super().try_write(offset, data, acknowledge)
         self.told = acknowledge
-        return Taken.TOLD_LATER
+        return WriteAcceptance.DEFERRED

@@ -18,7 +18,7 @@ from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block.crash_store import CrashObjects
 from tests.support.block_harness import BlockStorageHarness
-from volume.context import site_of
+from volume.context import create_context
 from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
@@ -330,7 +330,7 @@ class Interrupted(CrashObjects):
 def test_interrupted_deletion_is_retried_until_data_is_gone(site: BlockStorageHarness) -> None:
     """The volume is already marked as deleted when removing its objects fails."""
     objects = Interrupted()
-    storage = site_of(site.env, objects, MemoryKeys(site.env), STANDARD)
+    storage = create_context(site.env, objects, MemoryKeys(site.env), STANDARD)
     library = StoreVolumes(storage, BLOCK_STORAGE)
     worker = worker_of(dataclasses.replace(site.service, volumes=library))
     site.settles = False

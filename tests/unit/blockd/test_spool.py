@@ -19,7 +19,7 @@ from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.alone_disk import AloneDisk
 from tests.unit.volume.test_store_failures import Moody, on_moody
-from volume.contract import BLOCK_BYTES, Taken, Told
+from volume.contract import BLOCK_BYTES, WriteAcceptance, WriteCallback
 from volume.manager import StoreVolumes
 from volume.memory import MemoryDisk, MemoryVolumes
 
@@ -185,9 +185,11 @@ def test_only_writes_acknowledged_before_durable_are_spooled(tmp_path: Path) -> 
         disk = await resume(attached, Spool(tmp_path))
         answers: list[tuple[str, bool]] = []
 
-        def take(name: str) -> Told:
-            outcome = disk.take(0, name.encode(), lambda durable: answers.append((name, durable)))
-            assert outcome == Taken.TOLD_LATER
+        def take(name: str) -> WriteCallback:
+            outcome = disk.try_write(
+                0, name.encode(), lambda durable: answers.append((name, durable))
+            )
+            assert outcome == WriteAcceptance.DEFERRED
             return attached.told
 
         take("a")(True)
@@ -231,8 +233,8 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         disk = await resume(attached, spool)
         attached.__class__ = AloneDisk
         answers: list[bool] = []
-        disk.take(0, b"old", answers.append)
-        disk.take(0, b"new", answers.append)
+        disk.try_write(0, b"old", answers.append)
+        disk.try_write(0, b"new", answers.append)
         durable, spool.room = attached.told, 1
         assert not spool.store()
         assert recorded(tmp_path) == [b"old"]
@@ -242,12 +244,12 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         writing = asyncio.create_task(disk.write(0, b"third"))
         await asyncio.sleep(0.01)
         assert not writing.done()
-        assert disk.take(0, b"more", answers.append) == Taken.NO
+        assert disk.try_write(0, b"more", answers.append) == WriteAcceptance.NO
         spool.room = 1000
         attached.gate.set()
         await writing
         await disk.write(0, b"more")
-        assert disk.take(0, b"fifth", answers.append) == Taken.YES
+        assert disk.try_write(0, b"fifth", answers.append) == WriteAcceptance.YES
         assert recorded(tmp_path) == [b"more", b"fifth"]
 
     asyncio.run(work())
@@ -267,8 +269,8 @@ def test_slow_write_does_not_block_other_flushes(tmp_path: Path) -> None:
         await asyncio.sleep(0.1)
         for number in range(1, 11):
             done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-            how = disk.take(0, bytes([number]) * BLOCK_BYTES, done.set_result)
-            assert how == Taken.YES or await done
+            how = disk.try_write(0, bytes([number]) * BLOCK_BYTES, done.set_result)
+            assert how == WriteAcceptance.YES or await done
             if not disk.flushed():
                 await disk.flush()
         assert not slow.done()

@@ -29,8 +29,8 @@ from core.errors import Full, RingstackError, Unavailable
 from sim.block.crash import SMALL, in_virtual_time
 from sim.block.crash_store import CrashObjects, Point, World
 from sim.env import SimEnv
-from volume.context import site_of
-from volume.contract import Attachment, Taken
+from volume.context import create_context
+from volume.contract import Attachment, WriteAcceptance
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 from volume.objects import Piece
@@ -116,7 +116,7 @@ class Store(CrashObjects):
             raise self.error
         await super().add(volume, name, body, mark, stored)
 
-    def near(self, piece: Piece) -> None:
+    def local_reader(self, piece: Piece) -> None:
         """Report that no piece is stored locally."""
         del piece
 
@@ -124,7 +124,7 @@ class Store(CrashObjects):
         await asyncio.sleep(self._chance.random() * self.slow_s)
         return await super().read(piece, start, length)
 
-    async def read_some(self, ranges: list[tuple[Piece, int, int]]) -> list[Buffer | None]:  # type: ignore[override]
+    async def read_byte_ranges(self, ranges: list[tuple[Piece, int, int]]) -> list[Buffer | None]:  # type: ignore[override]
         return [None for _ in ranges]
 
     def killed(self) -> World:
@@ -214,10 +214,10 @@ class Life:
             if not done.done():
                 done.set_result(durable)
 
-        outcome = self.disk.take(first * SECTOR, filled(number, count), on_acknowledged)
-        if outcome == Taken.TOLD_LATER and not await done:
+        outcome = self.disk.try_write(first * SECTOR, filled(number, count), on_acknowledged)
+        if outcome == WriteAcceptance.DEFERRED and not await done:
             self.disk.check()
-        return outcome != Taken.NO
+        return outcome != WriteAcceptance.NO
 
     async def flush(self) -> None:
         """Flush as `Transmission._flushed` does."""
@@ -267,7 +267,9 @@ def numbers_in(data: bytes | memoryview) -> list[int]:
 async def begun(env: SimEnv, chance: random.Random, world: World, spool: Path) -> World:
     """Return the store's contents after killing a process during spool replay."""
     store = Store(world, chance, lambda: None)
-    engine = await StoreVolumes(site_of(env, store, MemoryKeys(env), SMALL)).attach("v", "me")
+    engine = await StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL)).attach(
+        "v", "me"
+    )
     replay = asyncio.create_task(resume(engine, Spool(spool)))
     await asyncio.sleep(chance.random() * chance.choice([0.002, 0.02]))
     left = store.killed()
@@ -289,7 +291,7 @@ async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
         for _ in range(begins):
             world = await begun(env, chance, world, root / str(life))
         store = Store(world, chance, lambda: None)
-        volumes = StoreVolumes(site_of(env, store, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL))
         await volumes.create("v", SECTORS * SECTOR)
         engine: Attachment = await volumes.attach("v", "me")
         lost = life > 0 and chance.random() < (0.5 if begins else 0.2)

@@ -170,7 +170,7 @@ def test_wrong_counts_and_corrupt_pieces_are_found(tmp_path: Path) -> None:
         replica.index.put(key, value)
         assert (await check(cluster)).clean
         key, value = next(replica.index.scan(rows.BLOB_TABLE, b"C"))
-        location = rows.unpack_blob(value).place
+        location = rows.unpack_blob(value).position
         path = cluster.root / f"d{target.device}" / f"log/{location.segment:08d}.seg"
         with path.open("r+b") as file:
             file.seek(location.offset + location.length - 5)

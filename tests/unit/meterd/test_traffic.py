@@ -20,7 +20,7 @@ from meterd.collection.pollsters import IS_BUCKET, Pollsters
 from meterd.collection.resource_registry import ResourceRegistry
 from meterd.collection.settings import SettingsFile
 from meterd.service import Account
-from proxy.traffic import PLACE, Traffic
+from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
 from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
 from tests.support.compute_harness import PROJECTS
@@ -41,14 +41,14 @@ class FakeProxy:
     def answer(self, bucket: str, response: Response, account: str = ACCOUNT) -> Response:
         """Count a GET request on a bucket."""
         request = Request("GET", "/", "", {})
-        request.context[PLACE] = account, bucket
+        request.context[BUCKET_CONTEXT_KEY] = account, bucket
         self.traffic.count(request, response)
         return response
 
     def tell(self) -> None:
         """Advance a minute and send the traffic report."""
         self.site.env.advance(60)
-        self.site.run(self.traffic.tell(self._send))
+        self.site.run(self.traffic.report(self._send))
 
     async def _send(self, report: Report) -> Reply:
         link = MeterLink(self.site, "host1")

@@ -202,14 +202,14 @@ def test_corrupt_blob_keeps_its_segment_until_replaced() -> None:
         assert node.device.log.segments == [1, 3]
         assert (await node.get_blob(b"b" * 16)).status == wire.CORRUPT
         assert not node.device.has_good(b"b" * 16, 0)
-        [lost] = node.device.damage.told(9).pieces
+        [lost] = node.device.damage.report(9).pieces
         assert (lost.blob, lost.total) == (b"b" * 16, 11)
         [quarantined] = node.disk.list_directory("quarantine")
         assert b"b" * 16 in (node.disk.read_file(f"quarantine/{quarantined}") or b"")
         await node.put_blob(b"b" * 16, b"will be good")
         assert await compact.compact_once(node.device, ratio_max=0.8) == 1
         assert node.device.log.segments == [3]
-        assert node.device.damage.told(9).pieces == []
+        assert node.device.damage.report(9).pieces == []
         assert (await node.get_blob(b"f" * 16)).status == wire.OK
 
     on_node(work)
@@ -228,7 +228,7 @@ def test_unreadable_sector_blocks_only_its_own_segment() -> None:
         await drop(node, *(blob[1:] + b"d" for blob in blobs))
         row = node.device.blob(blobs[0], 0)
         assert row is not None
-        start = row.place.offset + 4096
+        start = row.position.offset + 4096
         node.platter.unreadable["log/00000001.seg"] = range(start, start + 4096)
         while await compact.compact_once(node.device) is not None:
             pass

@@ -21,7 +21,7 @@ from objectd.damage import READS_FAILED_MAX
 from objectd.device import Device
 from objectd.index.interface import BAD_ROW
 from objectd.index.memory import MemoryIndex
-from objectd.main import commit_often, probe
+from objectd.main import commit_periodically, probe
 from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance
 from sim.disk import DiskState, SimDisk
@@ -198,7 +198,7 @@ def test_unreadable_index_affects_only_its_own_device() -> None:
             disk = SimDisk(DiskState(random.Random(number), world.faults))
             devices.append(Device(world.env(), disk, Rotten(), IDENTITY))
         bad, good = devices
-        task = asyncio.create_task(commit_often(devices))
+        task = asyncio.create_task(commit_periodically(devices))
         for clock in range(1, 4):
             for device in devices:
                 device.write_ceiling(clock, lambda _: None)
@@ -230,7 +230,7 @@ def test_index_error_does_not_block_other_commits() -> None:
             devices.append(Device(world.env(), disk, Odd(), IDENTITY))
             devices[-1].write_ceiling(1, lambda _: None)
         devices[0].index.odd = True  # type: ignore[attr-defined]
-        task = asyncio.create_task(commit_often(devices))
+        task = asyncio.create_task(commit_periodically(devices))
         await asyncio.sleep(3)
         assert not task.done()
         assert [device.uncommitted for device in devices] == [1, 0]

@@ -16,7 +16,7 @@ from tests.unit.objectd.test_reclaim import seal
 from tests.unit.objectd.test_server import on_node
 
 BLOB, OTHER = b"b" * 16, b"c" * 16
-NAMES = wire.LIVE | wire.NAMES
+NAMES = wire.LIVE | wire.HAS_BLOBS
 
 
 async def begin(node: Node, number: int) -> maintenance_wire.GenerationState:
@@ -41,11 +41,11 @@ async def naming(node: Node, number: int) -> list[bytes] | int:
         after = b""
         while True:
             frame = await node.call(
-                wire.NAMING, maintenance_wire.NamingCall(number, replaced, after)
+                wire.REFERENCES, maintenance_wire.ReferencesCall(number, replaced, after)
             )
             if frame.status != wire.OK:
                 return frame.status
-            page = maintenance_wire.decode_naming(frame.body)
+            page = maintenance_wire.decode_references(frame.body)
             metas += [row.meta for row in page.rows]
             after = page.after
             if not after:
@@ -76,7 +76,7 @@ def test_generation_is_not_raised_on_a_full_disk() -> None:
     """Otherwise, records with blobs would be rejected for hours after space is freed."""
 
     async def work(node: Node) -> None:
-        assert (await begin(node, 1)).whole
+        assert (await begin(node, 1)).complete
         node.platter.write_errno = errno.ENOSPC
         calls = [node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(2)) for _ in range(2)]
         assert [frame.status for frame in await asyncio.gather(*calls)] == [wire.FULL] * 2
@@ -96,7 +96,7 @@ def test_records_replaced_during_a_pass_are_still_listed() -> None:
             assert await name(node, register_name, 5, basis=0, stamp=0, meta=meta) == wire.OK
         await node.accept(b"inline", ballot(5), body_parts(9))
         initial_metas = sorted([meta_of(5), meta_of(5, 5000), meta_of(5)])
-        assert (await begin(node, 1)).whole
+        assert (await begin(node, 1)).complete
         assert await naming(node, 1) == initial_metas
         assert await name(node, b"a", 6, basis=1, stamp=1) == wire.OK
         assert await name(node, b"b", 7, basis=1, stamp=1) == wire.OK
@@ -112,7 +112,7 @@ def test_records_replaced_during_a_pass_are_still_listed() -> None:
         assert await naming(node, 1) == wire.ABSENT
         node.device.commit_index()
         assert not list(node.device.index.scan(b"W", b"X"))
-        assert (await begin(node, 2)).whole
+        assert (await begin(node, 2)).complete
         assert await naming(node, 2) == sorted([meta_of(6), meta_of(8), meta_of(5)])
 
     on_node(work)
@@ -142,9 +142,9 @@ def test_index_rebuild_makes_the_current_generation_incomplete() -> None:
         await begin(node, 1)
         await node.restart(power_loss=True)
         assert await naming(node, 1) == wire.ABSENT
-        assert not (await begin(node, 1)).whole
+        assert not (await begin(node, 1)).complete
         assert node.device.generation.number == 1
-        assert (await begin(node, 2)).whole
+        assert (await begin(node, 2)).complete
         assert await naming(node, 2) == [meta_of(5)]
 
     on_node(work)
@@ -181,7 +181,7 @@ def test_records_with_old_basis_or_old_blobs_are_rejected() -> None:
         assert await name(node, b"a", 6, basis=3, stamp=2) == wire.OK
         assert await name(node, b"a", 7, basis=3, stamp=wire.NOTHING_NEW) == wire.OK
         assert (await node.accept(b"a", ballot(8), body_parts(1))).status == wire.OK
-        assert wire.decode_held((await node.read(b"a")).head).generation == 3
+        assert wire.decode_replica_state((await node.read(b"a")).head).generation == 3
 
     on_node(work)
 
@@ -205,7 +205,7 @@ def test_prepare_propagates_a_higher_generation() -> None:
 
     async def work(node: Node) -> None:
         call = wire.Prepare(RANGE, b"n", ballot(5), wire.WANT_ALL, 4)
-        replica_state = wire.decode_held((await node.call(wire.PREPARE, call)).head)
+        replica_state = wire.decode_replica_state((await node.call(wire.PREPARE, call)).head)
         assert replica_state.generation == node.device.generation.number == 4
         await node.restart(power_loss=True)
         assert node.device.generation.number == 4

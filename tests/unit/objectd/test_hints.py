@@ -23,7 +23,7 @@ async def fill(node: Node) -> None:
     await node.accept(b"large", ballot(5), body_parts(2, meta_bytes=5000))
     await node.accept(b"bare", ballot(5), (b"", b"", b"inline only"))
     await node.accept(b"n" * 900, ballot(6), body_parts(3))
-    await node.accept(b"dead", ballot(5), GRAVE, flags=wire.GONE)
+    await node.accept(b"dead", ballot(5), GRAVE, flags=wire.TOMBSTONE)
     await raise_floor(node, ballot(6))
     assert await reclaim(node, (b"dead", ballot(5))) == 1
     await node.call(wire.FENCE, wire.Fence(RANGE, 2, wire.ANY_CONFIG))
@@ -54,7 +54,7 @@ def test_index_built_with_hints_equals_index_built_without() -> None:
         assert await hint_files.write_missing(node.device) == 0
         hint = hint_of(node)
         assert hint is not None
-        assert len(hint) * hints.WORTH_SHARE < node.device.log.segment_bytes(1)
+        assert len(hint) * hints.SIZE_RATIO_MIN < node.device.log.segment_bytes(1)
         await node.restart(power_loss=True)
         assert rows_of(node) == without
         assert list(verify_device(node.device, deep=True)) == []

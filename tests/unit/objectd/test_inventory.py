@@ -43,11 +43,11 @@ async def tallies(node: Node, limit: int = 3) -> list[maintenance_wire.PiecesRow
             return all_rows
 
 
-async def range_tallies(node: Node) -> list[maintenance_wire.RangesOfRow]:
-    all_rows: list[maintenance_wire.RangesOfRow] = []
+async def range_tallies(node: Node) -> list[maintenance_wire.RangeTallyRow]:
+    all_rows: list[maintenance_wire.RangeTallyRow] = []
     while True:
         call = maintenance_wire.PartitionsCall(all_rows[-1].key if all_rows else b"", 2)
-        page = maintenance_wire.decode_ranges_of(
+        page = maintenance_wire.decode_range_tallies(
             (await node.call(wire.RANGE_PARTITIONS, call)).body
         )
         all_rows += page

@@ -17,7 +17,7 @@ from core.real import RealDisk, RealEnv
 from objectd.device import Device
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.log import record as records
-from objectd.main import Opening, check_device_path, check_identity, lock_device, open_device
+from objectd.main import DeviceOpener, check_device_path, check_identity, lock_device, open_device
 from objectd.maintenance.compact import upkeep
 from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
@@ -151,7 +151,7 @@ def test_bad_device_does_not_block_the_others(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         opened_ids: list[int] = []
-        opening = Opening(
+        opening = DeviceOpener(
             RealEnv(),
             installation,
             lambda device: opened_ids.append(device.identity.device),
@@ -232,17 +232,17 @@ def test_device_that_left_the_ring_is_released(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         left: list[int] = []
-        opening = Opening(
+        opening = DeviceOpener(
             RealEnv(),
             installation,
             lambda device: device.follow(epoch),
             lambda device: left.append(device.identity.device),
         )
-        await opening.take_up(epoch, "objectd-0")
+        await opening.apply_ring(epoch, "objectd-0")
         for change in changes[:-1]:  # The device is still being drained.
-            await opening.take_up(change.epoch, "objectd-0")
+            await opening.apply_ring(change.epoch, "objectd-0")
         assert not left
-        await opening.take_up(changes[-1].epoch, "objectd-0")
+        await opening.apply_ring(changes[-1].epoch, "objectd-0")
         assert left == [1]
         for device in opening.opened:
             device.close(clean=True)
@@ -275,7 +275,7 @@ def test_ring_read_is_retried_after_a_transient_error(
     monkeypatch.setattr(RingStore, "numbers", some_fail)
 
     async def main(world: World) -> None:
-        opening = Opening(world.env(), installation, lambda _: None, lambda _: None)
+        opening = DeviceOpener(world.env(), installation, lambda _: None, lambda _: None)
         task = asyncio.create_task(opening.follow("another"))
         await asyncio.sleep(30)
         assert not task.done()

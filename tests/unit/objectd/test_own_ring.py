@@ -30,7 +30,7 @@ def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
         keep, node._keep = node._keep, full
         await node.restart()
         assert (await node.read(b"n")).status == wire.FAILED
-        node.server.ring.placement._keep = keep
+        node.server.ring.placement._persist = keep
         await asyncio.sleep(10)
         assert node.kept.number == JOINT.number
         assert node.server.devices == {0: node.device}

@@ -23,7 +23,7 @@ async def seal(node: Node) -> None:
 
 
 async def bury(node: Node, name: bytes, clock: int) -> None:
-    frame = await node.accept(name, ballot(clock), GRAVE, flags=wire.GONE)
+    frame = await node.accept(name, ballot(clock), GRAVE, flags=wire.TOMBSTONE)
     assert frame.status == wire.OK
 
 
@@ -51,7 +51,7 @@ async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes
 async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b"") -> int:
     """Send a chosen record, as repair does, and return the status."""
     parts = GRAVE if gone else body_parts(clock)
-    flags = wire.GONE if gone else wire.LIVE
+    flags = wire.TOMBSTONE if gone else wire.LIVE
     head, body = node.accept_call(name, ballot(clock), parts, flags=flags)
     call = msgspec.structs.replace(head, chosen=True, floor=floor)
     return (await node.call(wire.ACCEPT, call, body)).status
@@ -89,15 +89,15 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
                     await node.accept(b"n", ballot(clock), body_parts(1)),
                 ):
                     assert frame.status == wire.REFUSED
-                    assert wire.decode_refusal(frame.head).ballot >= ballot(now)
-            replica_state = wire.decode_held((await node.read(b"n")).head)
+                    assert wire.decode_rejection(frame.head).ballot >= ballot(now)
+            replica_state = wire.decode_replica_state((await node.read(b"n")).head)
             assert replica_state.floor == ballot(now)
             await node.restart(power_loss=power_loss)
         above = ballot(now + 10**7)
-        promised = wire.decode_held((await node.prepare(b"n", above)).head)
+        promised = wire.decode_replica_state((await node.prepare(b"n", above)).head)
         assert promised.floor == ballot(now)
         assert (await node.accept(b"n", above, body_parts(1))).status == wire.OK
-        assert wire.decode_held((await node.read(b"n")).head).floor == ballot(now)
+        assert wire.decode_replica_state((await node.read(b"n")).head).floor == ballot(now)
 
     on_node(work)
 
@@ -145,7 +145,7 @@ def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
         assert await tombstones(node) == [(b"newer", ballot(7))]
         assert await node.names() == ["live"]
         stats = node.device.stats(RANGE)
-        assert (stats.live_count, stats.held) == (1, 2)
+        assert (stats.live_count, stats.stored_count) == (1, 2)
 
     on_node(work)
 
@@ -216,7 +216,7 @@ def test_tombstone_listing_is_paged() -> None:
         names = [b"%05d" % number for number in range(6000)] + [b"n" * 900, b"n" * 900 + b"x"]
         answers: list[OSError | None] = []
         for name in names:
-            head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.GONE)
+            head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.TOMBSTONE)
             node.device.write_register(head, body, answers.append)
         await node.device.log.idle()
         listed, after = [], b""

@@ -19,7 +19,7 @@ from objectd.device import Device
 from objectd.identity import DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
-from objectd.rpc.ring import ANSWER_S, joined
+from objectd.rpc.ring import WRITE_TIMEOUT_S, joined
 from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
@@ -71,7 +71,7 @@ class Machine:
         """Store a chosen record that stands for data from an earlier time."""
         digest = wire.digest_of(b"")
         head = wire.Accept(
-            range_id, b"n", pack_ballot(0, 9, 1), wire.GONE, 0, 0, digest, 0, 0, chosen=True
+            range_id, b"n", pack_ballot(0, 9, 1), wire.TOMBSTONE, 0, 0, digest, 0, 0, chosen=True
         )
         done = asyncio.get_running_loop().create_future()
         device.write_register(head, b"", done.set_result)
@@ -157,7 +157,7 @@ def test_hung_write_does_not_block_ring_change_for_other_devices(*, hangs_at_onc
         if not hangs_at_once:
             machine.env.ready.set()
         await server.ring.install(JOINT)
-        await asyncio.sleep(ANSWER_S + 1)
+        await asyncio.sleep(WRITE_TIMEOUT_S + 1)
         assert server.frames.epoch == JOINT.number
         assert server.devices.keys() == {JOINING}
 

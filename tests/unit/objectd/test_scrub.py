@@ -64,9 +64,9 @@ def places(node: Node) -> list[tuple[int, int, int, int]]:
     return [
         (
             0 if met.key[:16] == b"x" * 16 else met.header.kind,
-            met.place.offset,
+            met.position.offset,
             records.HEADER_BYTES + met.header.key_bytes + met.header.head_bytes,
-            met.place.length,
+            met.position.length,
         )
         for met in node.device.log.walk_verified(1)
     ]
@@ -130,7 +130,7 @@ def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
             damage_count = await Scrub(node.device).round()
             blobs, names = await readable_items(node)
             check_tallies(node.device)
-            damages = node.device.damage.told(99)
+            damages = node.device.damage.report(99)
             lost = (len(BLOBS) - len(blobs), len(NAMES) - len(names))
             if kind == records.BLOB:
                 assert (damage_count, lost) == (1, (1, 0))
@@ -159,13 +159,13 @@ def test_damaged_register_is_reported_again_after_a_restart() -> None:
         ends = [at + size for kind, at, _, size in places(node) if kind == records.REGISTER]
         node.platter.files[SEGMENT][ends[-1] - 1] ^= 0x10
         await Scrub(node.device).round()
-        damages = node.device.damage.told(9)
+        damages = node.device.damage.report(9)
         assert len(damages.registers) == 1
         # This stops the next process from reading that record again.
         node.device.commit_index()
         await node.restart(power_loss=False)
         await Scrub(node.device).round()
-        assert node.device.damage.told(9) == damages
+        assert node.device.damage.report(9) == damages
 
     on_node(work)
 
@@ -180,7 +180,7 @@ async def restore(node: Node, damages: maintenance_wire.Damages) -> None:
         number = NAMES.index(register.name)
         parts = body_parts(number, inline_bytes=300)
         assert (await node.accept(register.name, ballot(5), parts)).status == wire.OK
-    assert node.device.damage.told(9) == maintenance_wire.Damages([], [])
+    assert node.device.damage.report(9) == maintenance_wire.Damages([], [])
     assert node.device.status().damaged == 0
 
 
@@ -196,7 +196,7 @@ def test_broken_segment_is_salvaged_and_replaced() -> None:
         node.platter.files[SEGMENT][broken[0]] ^= 1
         node.platter.files[SEGMENT][blob_at + 5000] ^= 1
         assert await Scrub(node.device).round() == 1
-        damages = node.device.damage.told(9)
+        damages = node.device.damage.report(9)
         assert await compact.compact_once(node.device) == 1
         assert 1 in node.device.log.segments
         assert await compact.compact_once(node.device) is None
@@ -219,7 +219,7 @@ def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
         await node.accept(b"gone", ballot(5), body_parts(1))
         await node.accept(b"kept", ballot(5), body_parts(2))
         device.log.roll()
-        await node.accept(b"gone", ballot(6), (b"", b"nil", b""), flags=wire.GONE)
+        await node.accept(b"gone", ballot(6), (b"", b"nil", b""), flags=wire.TOMBSTONE)
         done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
         device.reclaim.write_forget(RANGE, [(b"gone", ballot(6))], done.set_result)
         assert await done is None
@@ -227,7 +227,7 @@ def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
         await node.put_blob(b"y" * 16, b"begins the next segment")
         assert device.register(RANGE, b"gone") is None
         [at] = [
-            met.place.offset
+            met.position.offset
             for met in device.log.walk_verified(2)
             if met.header.kind == records.FORGET
         ]

@@ -14,7 +14,7 @@ from objectd.device import Device
 from objectd.index.memory import MemoryIndex
 from objectd.log import record as records
 from objectd.log.hints import hint_path
-from objectd.log.segment_list import PATH, lost_places, write_list
+from objectd.log.segment_list import PATH, missing_regions, write_list
 from objectd.log.writer import segment_path
 from objectd.maintenance import compact
 from objectd.maintenance.scrub import Scrub
@@ -140,7 +140,7 @@ def test_old_format_list_is_used_and_damaged_list_counts_as_loss(
 
     async def work(node: Node) -> None:
         node.disk.write_file(PATH, told)
-        assert [position.segment for position in lost_places(node.disk, {2: 100, 4: 0})] == lost
+        assert [position.segment for position in missing_regions(node.disk, {2: 100, 4: 0})] == lost
 
     on_node(work)
 
@@ -151,7 +151,7 @@ def test_segment_list_of_a_large_disk_is_readable() -> None:
     async def work(node: Node) -> None:
         sizes = dict.fromkeys(range(1, 40_000), 256 << 20)
         write_list(node.disk, sizes, max(sizes))
-        assert lost_places(node.disk, sizes) == []
+        assert missing_regions(node.disk, sizes) == []
 
     on_node(work)
 
@@ -191,9 +191,9 @@ def test_full_disk_keeps_its_list_until_a_segment_is_removed() -> None:
         await sealed_three(node)
         node.device.disk = Full(node.platter)
         node.device.list_segments()
-        assert [position.segment for position in lost_places(node.disk, {2: 999})] == [1]
+        assert [position.segment for position in missing_regions(node.disk, {2: 999})] == [1]
         node.device.list_segments(without=1)
-        assert lost_places(node.disk, {2: 999}) == []
+        assert missing_regions(node.disk, {2: 999}) == []
 
     on_node(work)
 

@@ -23,7 +23,7 @@ async def series(node: Node, first: bytes, clock: int) -> int:
     call = wire.PrepareSeries(RANGE, first, b"log0", ballot(clock))
     frame = await node.call(wire.PREPARE_SERIES, call)
     if frame.status == wire.REFUSED:
-        assert wire.decode_refusal(frame.head).ballot >= ballot(clock)
+        assert wire.decode_rejection(frame.head).ballot >= ballot(clock)
     return frame.status
 
 
@@ -40,7 +40,7 @@ def test_series_is_promised_only_if_none_of_its_names_exists() -> None:
         assert (
             await series(node, b"log/4", 10) == wire.REFUSED
         )  # A ballot is promised only once, to one proposer.
-        gone = await node.accept(b"log/9", ballot(11), body_parts(1), flags=wire.GONE)
+        gone = await node.accept(b"log/9", ballot(11), body_parts(1), flags=wire.TOMBSTONE)
         assert gone.status == wire.OK
         assert await series(node, b"log/4", 12) == wire.REFUSED
 
@@ -85,7 +85,7 @@ def test_old_series_ballot_is_rejected_after_a_restart() -> None:
         await node.restart(power_loss=True)
         refused = await node.accept(b"log/2", ballot(10), body_parts(1))
         assert refused.status == wire.REFUSED
-        floor = clock_of(wire.decode_refusal(refused.head).ballot)
+        floor = clock_of(wire.decode_rejection(refused.head).ballot)
         assert await series(node, b"log/2", floor + 1) == wire.OK
 
     on_node(work)

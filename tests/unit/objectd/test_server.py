@@ -52,14 +52,14 @@ def test_read_returns_the_requested_part_of_a_record() -> None:
                 (wire.WANT_ALL, b"".join(parts)),
             ):
                 frame = await node.read(name, want)
-                replica_state = wire.decode_held(frame.head)
+                replica_state = wire.decode_replica_state(frame.head)
                 assert (frame.status, replica_state.ballot, bytes(frame.body)) == (
                     wire.OK,
                     ballot(5),
                     body,
                 )
                 assert replica_state.digest == wire.digest_of(b"".join(parts))
-        absent = wire.decode_held((await node.read(b"absent")).head)
+        absent = wire.decode_replica_state((await node.read(b"absent")).head)
         assert absent.ballot == ZERO
 
     on_node(work)
@@ -75,7 +75,7 @@ def test_calls_on_a_register_wait_for_its_accept() -> None:
             frame = await call
             order.append(label)
             if label != "accept":
-                assert wire.decode_held(frame.head).ballot == ballot(5)
+                assert wire.decode_replica_state(frame.head).ballot == ballot(5)
 
         await asyncio.gather(
             note("accept", node.accept(b"n", ballot(5), body_parts(1))),
@@ -121,7 +121,7 @@ def test_promises_survive_a_restart() -> None:
         await node.restart(power_loss=True)
         refused = await node.prepare(b"n", ballot(now - 1))
         assert refused.status == wire.REFUSED
-        above = wire.decode_refusal(refused.head).ballot
+        above = wire.decode_rejection(refused.head).ballot
         assert (await node.accept(b"n", ballot(now - 1), body_parts(1))).status == wire.REFUSED
         assert above > ballot(now)
 
@@ -156,7 +156,7 @@ def test_fence_applies_as_soon_as_it_arrives() -> None:
         )
         assert fence.status == wire.OK
         assert before.status == wire.STALE
-        assert stage_of(wire.decode_refusal(before.head).ballot) == 1
+        assert stage_of(wire.decode_rejection(before.head).ballot) == 1
         assert after.status == wire.OK
         assert await node.names(stage=1) == ["new stage"]
 
@@ -436,7 +436,7 @@ def test_accept_all_stores_one_record_under_many_names() -> None:
         await node.accept(b"d", ballot(9), body_parts(1))
         refused = await accept_all([b"d", b"e"], ballot(6))
         assert refused.status == wire.REFUSED
-        assert wire.decode_refusal(refused.head).ballot == ballot(9)
+        assert wire.decode_rejection(refused.head).ballot == ballot(9)
         assert await node.names() == ["a", "b", "c", "d", "e"]
         assert (await node.call(wire.ACCEPT_ALL, [[]])).status == wire.BAD
 
@@ -701,7 +701,7 @@ def test_total_size_overflow_is_harmless() -> None:
         assert not list(verify_device(node.device, deep=True))
         for name in (b"a", b"b"):
             assert (
-                await node.accept(name, ballot(6), body_parts(2), flags=wire.GONE)
+                await node.accept(name, ballot(6), body_parts(2), flags=wire.TOMBSTONE)
             ).status == wire.OK
         assert node.device.stats(RANGE).size_bytes == (1 << 63) - 1
 

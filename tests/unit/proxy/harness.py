@@ -16,8 +16,8 @@ from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.archiving_store import ArchivingStore
 from proxy.caller import AccessKey, Holder
-from proxy.s3.app import S3Front
-from proxy.swift.app import SwiftFront
+from proxy.s3.app import S3Api
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
@@ -68,8 +68,8 @@ class Harness:
         """Recreate the API handlers, to drop caches and pick up patched store methods."""
         archiving = ArchivingStore(self.memory, self.env)
         self.store = archiving.copies_by = encrypted(archiving, self.env)
-        self._s3 = S3Front(self.store, self.env, self.gate)
-        self._swift = SwiftFront(self.store, self.env, self.gate)
+        self._s3 = S3Api(self.store, self.env, self.gate)
+        self._swift = SwiftApi(self.store, self.env, self.gate)
 
     def add_iam_user(self, name: str, *statements: dict) -> None:
         """Add an IAM user of the bucket's account whose policy has these statements."""

@@ -20,8 +20,8 @@ from proxy.archiving_store import ArchivingStore
 from proxy.bucket_directory import Directory
 from proxy.caller import AccessKey, Identity
 from proxy.large_objects import Segment, encode_manifest
-from proxy.s3.app import S3Front
-from proxy.swift.app import SwiftFront
+from proxy.s3.app import S3Api
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
@@ -118,7 +118,7 @@ class Store(NamedTuple):
     """Both APIs over one store, without a network."""
 
     store: MemoryStore
-    fronts: dict[str, S3Front | SwiftFront]
+    fronts: dict[str, S3Api | SwiftApi]
 
     def status(
         self, dialect: str, caller: str, method: str, name: str = "", query: str = "", **more: str
@@ -163,7 +163,7 @@ def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) 
     gate.numbers |= DIGITS
     archiving = ArchivingStore(store, env)
     return Store(
-        store, {"s3": S3Front(archiving, env, gate), "swift": SwiftFront(archiving, env, gate)}
+        store, {"s3": S3Api(archiving, env, gate), "swift": SwiftApi(archiving, env, gate)}
     )
 
 

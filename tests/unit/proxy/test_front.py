@@ -17,8 +17,8 @@ from core.real import RealEnv
 from proxy.authenticator import Login
 from proxy.caller import AccessKey
 from proxy.router import Router, is_swift
-from proxy.s3.app import S3Front
-from proxy.swift.app import SwiftFront
+from proxy.s3.app import S3Api
+from proxy.swift.app import SwiftApi
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticGate
 
@@ -147,7 +147,7 @@ def test_internal_error_returns_500_and_is_logged(caplog, capfdbinary, fault) ->
     gate.fault = fault
     store = MemoryStore(env.wall_us, ())
     front = Router(
-        env, S3Front(store, env, gate), SwiftFront(store, env, gate), metrics=metrics, access=access
+        env, S3Api(store, env, gate), SwiftApi(store, env, gate), metrics=metrics, access=access
     )
     date = formatdate(usegmt=True).encode()
     signed = Request("GET", "/b/k", "", {b"authorization": b"AWS a:b", b"date": date})

@@ -12,8 +12,8 @@ from core.errors import Corrupt, PreconditionFailed, Refused, Unavailable
 from core.real import RealEnv
 from proxy.encryption.envelope import name_of
 from proxy.encryption.master_keys import (
-    KEPT_MAX,
-    REMEMBERED_US,
+    CACHE_TTL_US,
+    CLUSTER_KEY_VERSIONS_MAX,
     FileMasters,
     FixedMasters,
     StoredKeys,
@@ -53,7 +53,7 @@ def test_secrets_wrapped_by_old_versions_still_unwrap(tmp_path: Path) -> None:
     sealed = []
     for _ in range(6):
         sealed.append(masters.current().seal(b"secret", b"bound", SALT))
-        keyring.rotate(tmp_path / "keys", ENV, KEPT_MAX)
+        keyring.rotate(tmp_path / "keys", ENV, CLUSTER_KEY_VERSIONS_MAX)
     now = FileMasters(tmp_path / "keys").current()
     assert [now.open(mark, wrapped, b"bound") for mark, wrapped in sealed] == [b"secret"] * 6
     assert len({mark for mark, _ in sealed}) == 6
@@ -110,7 +110,7 @@ def test_named_keys_can_be_created_rotated_and_listed(keys: StoredKeys) -> None:
 def test_disabling_a_key_reaches_other_processes_within_seconds(
     keys: StoredKeys, env: Clock
 ) -> None:
-    """Another process caches the key for REMEMBERED_US."""
+    """Another process caches the key for CACHE_TTL_US."""
     other = StoredKeys(keys._store, env, keys._masters)
 
     async def work() -> None:
@@ -118,7 +118,7 @@ def test_disabling_a_key_reaches_other_processes_within_seconds(
         assert (await other.get("k")).enabled
         await keys.enable("k", enabled=False)
         assert (await other.get("k")).enabled
-        env.now_us += REMEMBERED_US
+        env.now_us += CACHE_TTL_US
         assert not (await other.get("k")).enabled
 
     asyncio.run(work())

@@ -291,7 +291,7 @@ def test_truncated_or_reordered_layout_is_rejected(on_cluster) -> None:
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await upload(store, [text(MIDDLE), text(MIDDLE)])
         raw_object = await below.get_object(where("big"))
-        sealed = envelope.seal_of(raw_object.record.attributes)
+        sealed = envelope.envelope_of(raw_object.record.attributes)
         assert sealed is not None
         first, other = raw_object.record.manifest
         for extents, salts, runs in (

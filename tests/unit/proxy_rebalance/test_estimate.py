@@ -23,14 +23,14 @@ def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[For
             length_s = joint_s * count / 100 if joint else count * 1e6 / rate_bytes_s
             until_s = now_s + length_s
             while now_s < until_s:
-                estimate.saw(
+                estimate.add_sample(
                     now_s,
                     epoch=2 * number + 2 - joint,
                     joint=joint,
                     left_bytes=17 if joint else round(left),
                     parts=0 if joint else count,
                 )
-                left_s = estimate.left_s(later)
+                left_s = estimate.remaining_s(later)
                 if left_s is not None:
                     foretold.append(Foretold(now_s, now_s + left_s))
                 now_s += 0.25
@@ -60,10 +60,10 @@ def test_end_is_predicted_well_after_the_first_tenth(joint_s: float) -> None:
 def test_nothing_is_predicted_before_data_moves() -> None:
     """A guess would only mislead."""
     estimate = Estimate()
-    assert estimate.left_s(3) is None
+    assert estimate.remaining_s(3) is None
     for second in range(20):
-        estimate.saw(float(second), epoch=2, joint=True, left_bytes=1000, parts=5)
-    assert estimate.left_s(3) is None
+        estimate.add_sample(float(second), epoch=2, joint=True, left_bytes=1000, parts=5)
+    assert estimate.remaining_s(3) is None
     assert estimate.rate_bytes_s == 0
 
 
@@ -71,7 +71,7 @@ def test_estimate_stays_positive_when_clients_add_data() -> None:
     """Client writes can increase the remaining bytes."""
     estimate = Estimate()
     for second, left in enumerate((1000, 900, 950, 800)):
-        estimate.saw(float(second), epoch=3, joint=False, left_bytes=left, parts=5)
-    left_s = estimate.left_s(0)
+        estimate.add_sample(float(second), epoch=3, joint=False, left_bytes=left, parts=5)
+    left_s = estimate.remaining_s(0)
     assert left_s is not None
     assert left_s > 0

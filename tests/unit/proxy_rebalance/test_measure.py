@@ -33,7 +33,7 @@ def hold(
 ) -> None:
     row = maintenance_wire.PiecesRow(0, partition, 0, pieces, pieces * PIECE_BYTES, digest)
     tables[device].pieces[0, partition, 0] = row
-    tables[device].ranges[partition] = maintenance_wire.RangesOfRow(partition, 1, 2, digest)
+    tables[device].ranges[partition] = maintenance_wire.RangeTallyRow(partition, 1, 2, digest)
 
 
 def test_cluster_that_matches_the_ring_is_settled() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from core.limits import MIB
-from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Throttle
+from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, IDLE_AFTER_S, LAG_S, Throttle
 from tests.support.virtual_time import World, run
 
 
@@ -39,16 +39,16 @@ def test_busy_rate_adapts_to_timer_lateness() -> None:
     It then recovers to the busy rate, but not above.
     """
     pace = Throttle(1000 * MIB, 10 * MIB)
-    pace.saw(1, 0, 0.0)
-    pace.saw(1, 1000, 1.0)
+    pace.record_client_calls(1, 0, 0.0)
+    pace.record_client_calls(1, 1000, 1.0)
 
     def feel(late_s: float) -> float:
         for tick in range(400):
-            pace.felt(late_s, tick * 0.05)
+            pace.record_lag(late_s, tick * 0.05)
         return pace.rate_bytes_s(1.0)
 
     assert feel(0.0) == 10 * MIB
-    assert feel(10 * LATE_S) == BUSY_BYTES_S_MIN
+    assert feel(10 * LAG_S) == BUSY_BYTES_S_MIN
     assert feel(0.0) == 10 * MIB
     assert Throttle(MIB // 8, MIB // 8).rate_bytes_s(0.0) == MIB // 8
 
@@ -60,14 +60,14 @@ def test_work_slows_while_clients_are_busy_and_then_recovers() -> None:
         del world
         loop = asyncio.get_running_loop()
         pace = Throttle(1000 * MIB, 10 * MIB)
-        pace.saw(1, 100, loop.time())
+        pace.record_client_calls(1, 100, loop.time())
         await asyncio.sleep(1)
-        pace.saw(1, 100 + int(BUSY_CALLS_S) - 1, loop.time())
+        pace.record_client_calls(1, 100 + int(BUSY_CALLS_S) - 1, loop.time())
         assert pace.rate_bytes_s(loop.time()) == 1000 * MIB
         await asyncio.sleep(1)
-        pace.saw(1, 100 + 3 * int(BUSY_CALLS_S), loop.time())
+        pace.record_client_calls(1, 100 + 3 * int(BUSY_CALLS_S), loop.time())
         assert 1 * MIB < pace.rate_bytes_s(loop.time()) <= 10 * MIB
-        await asyncio.sleep(CALM_S + 0.1)
+        await asyncio.sleep(IDLE_AFTER_S + 0.1)
         assert pace.rate_bytes_s(loop.time()) == 1000 * MIB
         pace.limit_bytes_s = 5 * MIB
         assert pace.rate_bytes_s(loop.time()) == 5 * MIB

@@ -121,8 +121,8 @@ def test_ranges_are_compared_by_partition() -> None:
     state = DeviceTables()
     a, b, c = (device.id for device in EPOCH.primaries(5, 3))
     for device, digest in ((a, b"1"), (b, b"1"), (c, b"2")):
-        state.tables[device].ranges[5] = maintenance_wire.RangesOfRow(5, 1, 1, digest * 16)
-    state.tables[stray_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangesOfRow(
+        state.tables[device].ranges[5] = maintenance_wire.RangeTallyRow(5, 1, 1, digest * 16)
+    state.tables[stray_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangeTallyRow(
         5, 1, 1, b"3" * 16
     )
     assert range_work(EPOCH, state.tables, a) == {5: [c]}

@@ -345,7 +345,7 @@ def test_damage_is_cleared_when_no_other_replica_has_the_register(tmp_path: Path
             device.identity.device: (device, key, value)
             for device in devices
             for key, value in device.index.scan(rows.REGISTER_TABLE, b"S")
-            if rows.peek_flags(value) & wire.GONE
+            if rows.peek_flags(value) & wire.TOMBSTONE
         }
         (first, key, value), *others = holders.values()
         range_id, name = key[1 : 1 + wire.RANGE_BYTES], key[1 + wire.RANGE_BYTES :]

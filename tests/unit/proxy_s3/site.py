@@ -13,7 +13,7 @@ from botocore.config import Config
 from core.http.server import HttpServer
 from core.limits import IDLE_TIMEOUT_S
 from core.real import RealEnv
-from proxy.s3.app import S3Front
+from proxy.s3.app import S3Api
 from proxy.s3.xml import Node
 from proxy.s3.xml import parse as parse_xml
 from ring.policy import Policy
@@ -58,7 +58,7 @@ class Site:
         self.env = RealEnv()
         self.store = store or MemoryStore(self.env.wall_us, POLICIES)
         self.gate = StaticGate(self.env, CREDENTIALS)
-        self.front = S3Front(self.store, self.env, self.gate, **options)
+        self.front = S3Api(self.store, self.env, self.gate, **options)
         self.loop = asyncio.new_event_loop()
         self.server = HttpServer(self.front.handle)
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)

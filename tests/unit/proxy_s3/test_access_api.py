@@ -268,7 +268,7 @@ def test_owner_of_cross_account_upload_follows_bucket_setting(
         verified=unsigned({}),
         quotas=Quotas(site.store),
     )
-    call.place = site.run(Directory(site.env, site.store).find(bucket))
+    call.location = site.run(Directory(site.env, site.store).find(bucket))
     assert access.of_new_object(call, headers) == expected
 
 

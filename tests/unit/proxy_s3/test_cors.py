@@ -145,18 +145,18 @@ def test_all_requested_headers_must_be_allowed_ignoring_case():
 def test_preflight_with_too_many_headers_matches_no_rule():
     rules = [Rule(("*",), ("PUT",), headers=("*",))]
     names = tuple(f"x-{number}" for number in range(101))
-    assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names[:100])) is not None
-    assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names)) is None
+    assert cors.response_headers(rules, CorsRequest(PAGE, "PUT", names[:100])) is not None
+    assert cors.response_headers(rules, CorsRequest(PAGE, "PUT", names)) is None
 
 
 def test_first_matching_rule_applies():
     rules = [Rule((PAGE,), ("GET",), max_age_s=1), Rule(("*",), ("GET",), max_age_s=2)]
-    headers = dict(cors.answer_headers(rules, CorsRequest(PAGE, "GET")) or ())
+    headers = dict(cors.response_headers(rules, CorsRequest(PAGE, "GET")) or ())
     assert (headers["Access-Control-Allow-Origin"], headers["Access-Control-Max-Age"]) == (
         PAGE,
         "1",
     )
-    headers = dict(cors.answer_headers(rules, CorsRequest("http://b", "GET")) or ())
+    headers = dict(cors.response_headers(rules, CorsRequest("http://b", "GET")) or ())
     assert (headers["Access-Control-Allow-Origin"], headers["Access-Control-Max-Age"]) == ("*", "2")
 
 

@@ -223,10 +223,10 @@ def test_disabled_kms_key_blocks_reads_and_writes(site, s3, bucket, size) -> Non
     where = {"Bucket": bucket, "Key": "k"}
     assert refusal(s3.put_object, **where, Body=b"x", **key)[0] == "KMS.DisabledException"
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=True))
-    site.front._store._named_keys._known.clear()
+    site.front._store._named_keys._cache.clear()
     s3.put_object(**where, Body=b"x" * size, **key)
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
-    site.front._store._named_keys._known.clear()
+    site.front._store._named_keys._cache.clear()
     assert refusal(s3.get_object, **where) == ("KMS.DisabledException", 400)
     assert s3.head_object(**where)["ContentLength"] == size
 

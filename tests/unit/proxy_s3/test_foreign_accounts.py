@@ -16,7 +16,7 @@ from tests.unit.proxy_s3.signer import NONE, UNSIGNED, Signer
 @pytest.fixture(scope="module")
 def eve(site):
     """Return a signer for a user of another account."""
-    site.front._gate.keys["KEYEVE"] = AccessKey("secret", Identity("eve", "AUTH_eve"))
+    site.front._authenticator.keys["KEYEVE"] = AccessKey("secret", Identity("eve", "AUTH_eve"))
     site.run(site.store.create_container("AUTH_eve", "eves", policy=None, change={}))
     return Signer(site.host, access_key="KEYEVE", secret="secret")
 

@@ -345,7 +345,7 @@ async def expired(cloud: Cloud) -> None:
 @pytest.mark.parametrize("remade", [False, True])
 def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, remade: bool) -> None:
     """The part landed after its upload ended, and its proxy died before detecting that."""
-    monkeypatch.setattr(names, "PART_LOOK_S", 20)
+    monkeypatch.setattr(names, "PART_CHECK_S", 20)
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
@@ -363,7 +363,7 @@ def test_orphaned_part_is_expired_later(monkeypatch: pytest.MonkeyPatch, *, rema
             cloud.store.purge.begin = lambda handle: None  # type: ignore[method-assign]
             await cloud.store.delete_container(A, C)
             await cloud.store.create_container(A, C, policy=None, change={})
-        await asyncio.sleep(names.PART_LOOK_S + 1)
+        await asyncio.sleep(names.PART_CHECK_S + 1)
         await expired(cloud)
         assert await records(cloud) == []
         assert blob_count(cloud) == 0
@@ -375,14 +375,14 @@ def test_parts_are_retained_while_their_upload_exists(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The expirer checks them periodically but neither deletes nor changes them."""
-    monkeypatch.setattr(names, "PART_LOOK_S", 20)
+    monkeypatch.setattr(names, "PART_CHECK_S", 20)
 
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
         await upload.part(cloud.store, b"small", number=2)
         rows = (await cloud.store.list_objects(A, C, ListQuery(), space=PARTS)).rows
         for _ in range(3):
-            await asyncio.sleep(names.PART_LOOK_S + 1)
+            await asyncio.sleep(names.PART_CHECK_S + 1)
             await expired(cloud)
             assert (await cloud.store.list_objects(A, C, ListQuery(), space=PARTS)).rows == rows
         await upload.complete(cloud.store)

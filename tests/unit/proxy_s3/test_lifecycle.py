@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from core.errors import Corrupt, Unavailable
 from proxy.s3.errors import S3Error
-from proxy.s3.expiration import ACCOUNT, ROOM, Counts, Expiration
+from proxy.s3.expiration import ACCOUNT, CONTAINER, Counts, Expiration
 from proxy.s3.lifecycle import ATTRIBUTE, DAY_US, Rule, encode_rules, rules_of
 from proxy.s3.lifecycle_xml import _date_us, of_document, render
 from proxy.s3.xml import parse
@@ -188,7 +188,7 @@ def test_deleted_rules_expire_nothing(site, s3, bucket) -> None:
     s3.delete_bucket_lifecycle(Bucket=bucket)
     assert later(site, 9) == Counts()
     assert keys(s3, bucket) == ["a"]
-    page = site.run(site.store.list_objects(ACCOUNT, ROOM, ListQuery()))
+    page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     assert not [row for row in page.rows if row.name.endswith(f"/{bucket}")]
 
 
@@ -209,7 +209,7 @@ def test_rule_is_stored_in_compact_json() -> None:
 
 def noted(site, bucket: str) -> str:
     """Return the account in a bucket's lifecycle note, or "" if it has no note."""
-    page = site.run(site.store.list_objects(ACCOUNT, ROOM, ListQuery()))
+    page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     entries = [row.name.partition("/") for row in page.rows]
     return next((account for account, _, name in entries if name == bucket), "")
 
@@ -425,7 +425,7 @@ def test_worker_continues_after_any_exception(site) -> None:
             raise ValueError
 
         work = Expiration(site.env, site.store, day_us=20_000)
-        task = asyncio.create_task(work.run_for_ever(lambda: True, now_us))
+        task = asyncio.create_task(work.run_forever(lambda: True, now_us))
         try:
             await asyncio.wait_for(again.wait(), 5)
         finally:

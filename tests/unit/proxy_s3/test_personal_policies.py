@@ -34,7 +34,7 @@ def site():
     running = Site()
     text = json.dumps({"Version": "2012-10-17", "Statement": STATEMENTS})
     bob = Identity("bob", "AUTH_admin", operator=False, reader=False, holder=Holder(((text,),)))
-    running.front._gate.keys[ACCESS] = AccessKey(SECRET, bob)
+    running.front._authenticator.keys[ACCESS] = AccessKey(SECRET, bob)
     root = running.client()
     root.create_bucket(Bucket="box")
     for key in ("open/k", "shut/k"):

@@ -19,7 +19,7 @@ ACCESS, SECRET, TOKEN = "ASIAEXAMPLE00000000A", "temporary/secret+", "sealed+/="
 @pytest.fixture(scope="module")
 def site():
     running = Site()
-    gate = running.front._gate
+    gate = running.front._authenticator
     gate.keys[f"{ACCESS}/{TOKEN}"] = AccessKey(SECRET, gate._credentials.identity)
     gate.keys[f"{ACCESS}/old"] = AccessKey(SECRET, gate._credentials.identity, ends_us=1)
     running.client().create_bucket(Bucket="box")

@@ -15,7 +15,7 @@ from core.errors import RingstackError, Unavailable
 from core.limits import KIB, MIB
 from objectd import wire
 from ring.policy import Policy
-from store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
+from store.layout import FRAGMENT_BYTES_MIN, FULL_COPY, full_copy_bytes_max, layout_of
 from store.record import Extent
 from store.repair.agent import PassResult, run_repair_pass
 from store.repair.throttle import Throttle
@@ -86,7 +86,7 @@ def test_stripe_survives_the_loss_of_any_m_devices(tmp_path: Path, shape: str) -
     policy = SHAPES[shape]
 
     async def work(cluster: LocalCluster) -> None:
-        for size in (whole_bytes_max(policy), 300_000):
+        for size in (full_copy_bytes_max(policy), 300_000):
             first = await write(cluster, policy, size)
             pieces = len(layout_of(policy, size).pieces)
             homes = [t.device for t in cluster.cluster.blob_targets(first.blob, policy)][:pieces]
@@ -132,7 +132,9 @@ def test_short_stripes_are_stored_as_whole_copies(tmp_path: Path, shape: str) ->
         for size in (1, 9 * KIB, limit, limit + 1):
             extent = await write(cluster, policy, size)
             is_whole = size <= limit
-            assert len(holders(cluster, extent, {WHOLE})) == (policy.parity + 1 if is_whole else 0)
+            assert len(holders(cluster, extent, {FULL_COPY})) == (
+                policy.parity + 1 if is_whole else 0
+            )
             before = reads(cluster)
             assert bytes(await cluster.store.blobs.read(extent, 0, size)) == data_of(size)
             assert reads(cluster) - before == (1 if is_whole else policy.data)
@@ -200,7 +202,7 @@ def pieces_of(cluster: LocalCluster, number: int) -> dict[bytes, bytes]:
     for key, _ in device.index.scan(b"B", b"C"):
         row = device.blob(key[5:21], key[21])
         assert row is not None
-        record = device.log.read_record(row.place)
+        record = device.log.read_record(row.position)
         bodies[key[5:]] = record[len(record) - row.body_bytes :]
     return bodies
 

@@ -77,7 +77,7 @@ def test_purge_note_of_a_later_deletion_is_preserved() -> None:
         await store.put_object(record, pieces(b"x"), lambda _: Draft("a/b", {}))
         handle = await store._containers.read(A, C)
         name, read = handle.record.incarnation.hex().encode(), store._containers.read
-        await store.purge.promise(A, C, handle, 0)
+        await store.purge.record_intent(A, C, handle, 0)
         other.purge.begin = lambda handle: None  # type: ignore[method-assign]
 
         async def late(account: str, container: str) -> Handle:
@@ -86,7 +86,7 @@ def test_purge_note_of_a_later_deletion_is_preserved() -> None:
             return stale_handle
 
         store._containers.read = late  # type: ignore[method-assign]
-        await store.purge.go_on(name)
+        await store.purge.resume(name)
         assert (await store.registers.read(Register(DELETED_RANGE, name, 0))).exists
 
     on_cloud(work)

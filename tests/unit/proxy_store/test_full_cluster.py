@@ -11,7 +11,7 @@ from core.errors import Full
 from core.limits import STRIPE_BYTES
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
-from store.capacity import HURRIED_S
+from store.capacity import LOW_SPACE_DELAY_S
 from store.cluster_store import ClusterStore
 from store.reaper import DELAY_S
 from store.record import ListQuery
@@ -42,9 +42,9 @@ def test_deleted_bodies_are_reaped_early_when_a_device_is_full(full: bool) -> No
         if full:
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
         await store.delete_object(where("o"))
-        await asyncio.sleep(HURRIED_S / 2)
+        await asyncio.sleep(LOW_SPACE_DELAY_S / 2)
         assert piece_count(cloud) == 6
-        await asyncio.sleep(2 * HURRIED_S)
+        await asyncio.sleep(2 * LOW_SPACE_DELAY_S)
         assert piece_count(cloud) == (0 if full else 6)
         await asyncio.sleep(DELAY_S)
         assert piece_count(cloud) == 0
@@ -64,11 +64,11 @@ def test_early_reaping_still_waits_for_readers() -> None:
             await asyncio.sleep(60)
             cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
             await store.delete_object(where("o"))
-            await asyncio.sleep(5 * HURRIED_S)
+            await asyncio.sleep(5 * LOW_SPACE_DELAY_S)
             assert piece_count(cloud) == 6
             rest = [bytes(piece) async for piece in stream]
             assert bytes(first) + b"".join(rest) == BODY
-        await asyncio.sleep(DELAY_S + HURRIED_S)
+        await asyncio.sleep(DELAY_S + LOW_SPACE_DELAY_S)
         assert piece_count(cloud) == 0
 
     on_cloud(work)

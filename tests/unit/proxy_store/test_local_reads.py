@@ -13,7 +13,7 @@ from core.real import RealEnv
 from objectd import wire
 from objectd.maintenance import compact
 from store.contract import Draft, ObjectName
-from store.local_files import LOOK_S, SharedFiles
+from store.local_files import CHECK_S, SharedFiles
 from store.record import StoredObject
 from tests.support.local_cluster import LocalCluster
 from tests.support.virtual_time import run as run_virtually
@@ -82,11 +82,11 @@ def test_location_is_cached_for_the_replica_that_was_read(tmp_path: Path) -> Non
 
             # Each blob has a new ID, which decides the replica tried first.
             for _ in range(12):
-                places, reads = calls(wire.PLACE_BLOB), calls(wire.GET_BLOB)
+                places, reads = calls(wire.LOCATE_BLOB), calls(wire.GET_BLOB)
                 await stored(local)
                 await local.store.delete_object(NAME)
                 located = [
-                    now > then for now, then in zip(calls(wire.PLACE_BLOB), places, strict=True)
+                    now > then for now, then in zip(calls(wire.LOCATE_BLOB), places, strict=True)
                 ]
                 read = [now > then for now, then in zip(calls(wire.GET_BLOB), reads, strict=True)]
                 assert sum(located) == 1
@@ -104,7 +104,7 @@ def test_batched_range_reads_are_correct_for_every_policy(tmp_path: Path, policy
         async with LocalCluster(tmp_path) as local:
             stored_object = await stored(local, policy)
             for _ in range(4):
-                results = await local.store.read_stretches(
+                results = await local.store.read_byte_ranges(
                     [(stored_object, *byte_range) for byte_range in ranges]
                 )
                 for data, (start, length) in zip(results, ranges, strict=True):
@@ -161,7 +161,7 @@ def test_a_removed_file_is_closed_soon(tmp_path: Path) -> None:
         assert goes.fill(1, target)
         assert target == b"234"
         assert not stays.fill(1, bytearray(5))
-        await asyncio.sleep(LOOK_S + 1)
+        await asyncio.sleep(CHECK_S + 1)
         assert files.get(str(tmp_path / "goes")) is None
         assert files.get(str(tmp_path / "stays")) is stays
         files.close()

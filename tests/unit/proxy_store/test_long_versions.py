@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from store.cluster_store import ClusterStore
-from store.names import PART_LOOK_S
+from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectName
 from store.register_types import Register
 from tests.support.local_cluster import LocalCluster
@@ -55,10 +55,10 @@ def test_purge_retains_separate_records_of_live_versions(tmp_path: Path) -> None
             stray = ObjectName(A, C, "key\0stray", VERSIONS)
             await store.put_bytes(stray, b"", Draft("", {}, etag="x", part_of=K))
             handle = await store._containers.cached(A, C)
-            later_us = local.env.wall_us() + 3 * PART_LOOK_S * 1_000_000
+            later_us = local.env.wall_us() + 3 * PART_CHECK_S * 1_000_000
             for name in await names(store):
                 register = Register(handle.range_id(VERSIONS), name.encode(), handle.record.stage)
-                assert await store.purge.see_to_part(register, later_us)
+                assert await store.purge.check_part(register, later_us)
             assert len(await names(store)) == 1
             assert stray.name not in await names(store)
 

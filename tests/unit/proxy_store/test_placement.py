@@ -87,7 +87,7 @@ def test_repair_pass_finishes_with_its_starting_epoch() -> None:
         links.install(without(cloud, 0))
         await repair.fill(fills)
         await repair.release_handoffs(gives)
-        assert not repair.taken_home  # The ring change makes the old placement obsolete.
+        assert not repair.handoffs_released  # The ring change makes the old placement obsolete.
         assert await cloud.get("o1", "coded") == bytes(20_000)
         await cloud.store.delete_object(where("o1", "coded"))
 

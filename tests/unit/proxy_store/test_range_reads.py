@@ -27,9 +27,9 @@ def test_batched_read_makes_one_call_per_device() -> None:
             for start, length in ((SUM_BLOCK_BYTES - 10, 4096), (end - 5, 5), (0, 1)):
                 ranges.append((stored_object, start, length))
                 expected.append(BODIES[name][start : start + length])
-        assert await cloud.store.read_stretches(ranges) == expected
+        assert await cloud.store.read_byte_ranges(ranges) == expected
         calls = [node.server.calls for node in cloud.cluster.nodes if node.server is not None]
-        assert max(counts.get(wire.GET_STRETCHES, 0) for counts in calls) == 1
+        assert max(counts.get(wire.GET_BYTE_RANGES, 0) for counts in calls) == 1
 
     on_cloud(work)
 
@@ -43,7 +43,7 @@ def test_unreadable_ranges_give_none_and_others_succeed() -> None:
         beyond = (objects["o1"], len(BODIES["o1"]) - 5, 6)
         for number in range(4):
             cloud.spoil(number, BODIES["o2"][100:140])
-        answers = await cloud.store.read_stretches(
+        answers = await cloud.store.read_byte_ranges(
             [(coded, 0, 9), beyond, (objects["o2"], 0, 9), (objects["o3"], 0, 9)]
         )
         assert answers == [None, None, None, BODIES["o3"][:9]]
@@ -60,7 +60,7 @@ def test_batched_read_does_not_wait_for_unresponsive_devices() -> None:
             cloud.pause(number)
         began = cloud.loop.now
         assert (
-            await cloud.store.read_stretches(
+            await cloud.store.read_byte_ranges(
                 [(stored_object, 0, 9) for _, stored_object in objects]
             )
             == [None] * 9

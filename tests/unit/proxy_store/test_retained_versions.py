@@ -15,7 +15,7 @@ from core.errors import Full, NotFound, Refused
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
 from store import object_lock, versions
-from store.names import PART_LOOK_S
+from store.names import PART_CHECK_S
 from store.propose import QuorumValue
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
@@ -55,7 +55,7 @@ def test_long_version_survives_its_expiry_time() -> None:
         old = await put(cloud, b"1" * 20_000, lives_s=10, attributes=LONG)
         await put(cloud, b"2")
         await asyncio.sleep(11)
-        for later_s in (0, 2 * PART_LOOK_S):
+        for later_s in (0, 2 * PART_CHECK_S):
             await expire(cloud, later_s)
             stored = await cloud.store.get_object(K, version_id=old)
             assert await body(cloud, stored) == b"1" * 20_000

@@ -10,7 +10,7 @@ from core.errors import PreconditionFailed
 from objectd import wire
 from sim.workload import absent
 from store.propose import QuorumValue
-from store.range_prepare import AGAIN_S, NAMES_MAX, SERIES_S, Series, after
+from store.range_prepare import NAMES_MAX, RETRY_S, SERIES_S, Series, after
 from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
@@ -59,7 +59,7 @@ def test_timed_out_series_prepare_is_retried_soon() -> None:
         await asyncio.sleep(0.1)
         cloud.resume()
         await late
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
         await add(cloud, 1)
         singles, _ = prepares(cloud)
         for number in range(2, 20):
@@ -93,18 +93,18 @@ def test_series_ballot_is_used_at_most_once_per_name() -> None:
     All names do once the series expires.
     """
     series = Series(b"log/", b"log/3", until_s=10.0)
-    assert series.stands(b"log/", stage=0, config=1, now_s=5.0), "somebody is asking for it"
-    assert not series.take(b"log/3"), "nobody has promised yet"
+    assert series.is_valid(b"log/", stage=0, config=1, now_s=5.0), "somebody is asking for it"
+    assert not series.claim(b"log/3"), "nobody has promised yet"
     series.granted(b"b" * 16, GRANT, stage=0, config=1)
-    assert [series.take(name) for name in (b"log/3", b"log/3", b"log/2", b"log/4")] == [
+    assert [series.claim(name) for name in (b"log/3", b"log/3", b"log/2", b"log/4")] == [
         True, False, False, True,
     ]  # fmt: skip
-    assert series.stands(b"log/", stage=0, config=1, now_s=9.9)
-    assert not series.stands(b"log/", stage=0, config=1, now_s=10.0)
-    assert not series.stands(b"log/", stage=1, config=1, now_s=5.0)
-    assert not series.stands(b"log/", stage=0, config=2, now_s=5.0)
-    assert not series.stands(b"map/", stage=0, config=1, now_s=5.0)
+    assert series.is_valid(b"log/", stage=0, config=1, now_s=9.9)
+    assert not series.is_valid(b"log/", stage=0, config=1, now_s=10.0)
+    assert not series.is_valid(b"log/", stage=1, config=1, now_s=5.0)
+    assert not series.is_valid(b"log/", stage=0, config=2, now_s=5.0)
+    assert not series.is_valid(b"map/", stage=0, config=1, now_s=5.0)
     for number in range(NAMES_MAX):
-        series.take(b"log/5/%d" % number)
-    assert not series.stands(b"log/", stage=0, config=1, now_s=5.0)
+        series.claim(b"log/5/%d" % number)
+    assert not series.is_valid(b"log/", stage=0, config=1, now_s=5.0)
     assert b"log/\xf4\x8f" < after(b"log/") == b"log0"

@@ -16,11 +16,11 @@ from core.rpc.link import FrameServer, Link, ServerConnection
 from core.shared_memory import open_memory
 from objectd import wire
 from store.contract import Draft, ObjectName
-from store.shared_memory import LENT_BYTES_MIN, LOANS_MAX, Loans
+from store.shared_memory import BUFFERS_MAX, SHARED_BYTES_MIN, SharedBufferPool
 from tests.support.local_cluster import KEY, LocalCluster
 
 BODY = random.Random(5).randbytes(9_000_000)
-PUT = wire.PutBlob(b"b" * 16, 0, b"r" * 16, LENT_BYTES_MIN, b"")
+PUT = wire.PutBlob(b"b" * 16, 0, b"r" * 16, SHARED_BYTES_MIN, b"")
 
 
 class BlindEnv(RealEnv):
@@ -52,7 +52,10 @@ def test_replicas_read_stripes_from_shared_memory_if_possible(tmp_path: Path) ->
         root.mkdir()
         async with LocalCluster(root, env=env) as local:
             assert await stored_and_read(local)
-            return local.cluster.loans.blind, local.cluster.loans.held
+            return (
+                local.cluster.shared_buffers.unsupported,
+                local.cluster.shared_buffers.buffer_count,
+            )
 
     blind, held_count = asyncio.run(work(RealEnv(), tmp_path / "seen"))
     assert not blind
@@ -76,20 +79,20 @@ def test_lent_memory_is_not_reused_while_a_replica_may_read_it(tmp_path: Path) -
         server = FrameServer(env, KEY, handle)
         await server.listen(address)
         link = Link(env, address, KEY)
-        loans = Loans(env)
+        loans = SharedBufferPool(env)
         try:
             for device, expected_held in ((1, 1), (1, 1), (0, 0), (1, 1)):
                 assert await link.wait_up(5)
-                loan = loans.lend(PUT, BODY[:LENT_BYTES_MIN], [link])
+                loan = loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], [link])
                 assert loan is not None
                 mapping = open_memory(wire.decode_put_blob(loan.head).memory)
-                assert await loan.ask(link, device) is not None
+                assert await loan.send_put(link, device) is not None
                 loan.end()
-                assert loans.held == expected_held
+                assert loans.buffer_count == expected_held
                 assert mapping is not None
                 loans.close()
-                assert bytes(mapping[:LENT_BYTES_MIN]) == (
-                    bytes(LENT_BYTES_MIN) if device else BODY[:LENT_BYTES_MIN]
+                assert bytes(mapping[:SHARED_BYTES_MIN]) == (
+                    bytes(SHARED_BYTES_MIN) if device else BODY[:SHARED_BYTES_MIN]
                 )
         finally:
             link.close()
@@ -103,20 +106,23 @@ def test_number_of_concurrent_loans_is_limited(tmp_path: Path) -> None:
 
     async def work() -> None:
         async with LocalCluster(tmp_path) as local:
-            links, loans = [target.bulk for target in local.cluster.targets], local.cluster.loans
+            links, loans = (
+                [target.bulk for target in local.cluster.targets],
+                local.cluster.shared_buffers,
+            )
             away = [
                 Link(local.env, "tcp:127.0.0.1:1", KEY),
                 Link(local.env, f"unix:{tmp_path}/x", KEY),
             ]
-            assert loans.lend(PUT, BODY[:LENT_BYTES_MIN], away) is None
-            assert loans.lend(PUT, BODY[: LENT_BYTES_MIN - 1], links) is None
-            lent = [loans.lend(PUT, BODY[:LENT_BYTES_MIN], links) for _ in range(LOANS_MAX)]
-            assert loans.lend(PUT, BODY[:LENT_BYTES_MIN], links) is None
+            assert loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], away) is None
+            assert loans.acquire(PUT, BODY[: SHARED_BYTES_MIN - 1], links) is None
+            lent = [loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) for _ in range(BUFFERS_MAX)]
+            assert loans.acquire(PUT, BODY[:SHARED_BYTES_MIN], links) is None
             for loan in lent:
                 assert loan is not None
                 loan.end()
-            assert loans.held == LOANS_MAX
+            assert loans.buffer_count == BUFFERS_MAX
             loans.close()
-            assert loans.held == 0
+            assert loans.buffer_count == 0
 
     asyncio.run(work())

@@ -11,7 +11,7 @@ from typing import Any
 
 from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, Cloud, on_cloud, where
-from volume.context import site_of
+from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
@@ -94,7 +94,7 @@ def test_volume_is_taken_over_quickly_when_its_machine_dies() -> None:
         def volumes(number: int) -> StoreVolumes:
             env = cloud.cluster.proxies[number].env
             objects = StoreObjects(cloud.store_of(number))
-            return StoreVolumes(site_of(env, objects, MemoryKeys(env), STANDARD))
+            return StoreVolumes(create_context(env, objects, MemoryKeys(env), STANDARD))
 
         for silent in range(4):
             name = f"v{silent}"

@@ -13,7 +13,7 @@ import pytest
 
 from core.errors import NotFound
 from store.cluster_store import ClusterStore
-from store.names import PART_LOOK_S
+from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans
@@ -204,7 +204,7 @@ class History:
             versions.clear()
         await self.compare()
         # Clean up the records that concurrent deletes left to each other.
-        await expire(self.cloud, 2 * PART_LOOK_S)
+        await expire(self.cloud, 2 * PART_CHECK_S)
         await asyncio.sleep(100)
         assert not (await self.store.list_objects(A, C, ListQuery(), space=VERSIONS)).rows
         await self.sweep()

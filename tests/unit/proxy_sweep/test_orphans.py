@@ -232,7 +232,7 @@ class Rounds:
         call = wire.Prepare(self.range_id, b"name", self.ballot(number), wire.WANT_ALL)
         frame = await target.link.ask(wire.PREPARE, target.device, wire.encode(call))
         assert frame.status == wire.OK
-        return wire.decode_held(frame.head)
+        return wire.decode_replica_state(frame.head)
 
     async def accept(
         self, target: Target, number: int, record: ObjectRecord, *, basis: int, stamp: int

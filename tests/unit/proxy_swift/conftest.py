@@ -11,7 +11,7 @@ import pytest
 from core.http.server import HttpServer
 from core.real import RealEnv
 from proxy.archiving_store import ArchivingStore
-from proxy.swift.app import SwiftFront
+from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.contract import Store
 from tests.model.memory_store import MemoryStore
@@ -44,7 +44,7 @@ class Site:
         self.store = MemoryStore(self.env.wall_us, POLICIES)
         self.is_useful = True
         gate = StaticGate(self.env, CREDENTIALS)
-        self.front = SwiftFront(
+        self.front = SwiftApi(
             over(ArchivingStore(self.store, self.env), self.env),
             self.env,
             gate,

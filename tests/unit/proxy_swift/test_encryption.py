@@ -14,7 +14,7 @@ from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_
 from proxy.encryption.envelope import CUSTOMER, KMS, Method
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
-from proxy.swift.app import SwiftFront
+from proxy.swift.app import SwiftApi
 from store.record import Draft, ObjectName
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_swift.conftest import Site
@@ -49,8 +49,8 @@ def put_by_s3(site, account: str, method: Method) -> None:
     async def body():
         yield TEXT
 
-    front: SwiftFront = site.front
-    store = front._site.store
+    front: SwiftApi = site.front
+    store = front._context.store
     assert isinstance(store, EncryptedStore)
     view = store.with_opaque_tags().for_request(SseParameters(method))
     where = ObjectName(account, "c", "o")

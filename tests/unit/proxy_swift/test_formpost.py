@@ -8,7 +8,7 @@ import time
 import pytest
 
 from core.http.server import Request
-from proxy.traffic import PLACE
+from proxy.traffic import BUCKET_CONTEXT_KEY
 
 KEY = "secret"
 
@@ -90,7 +90,7 @@ def test_unsigned_form_is_not_metered(box, site):
     request.body.feed(body)
     request.body.finish()
     assert site.run(site.front.handle(request)).status == 303
-    assert PLACE not in request.context
+    assert BUCKET_CONTEXT_KEY not in request.context
 
 
 def test_invalid_forms_are_rejected(box):

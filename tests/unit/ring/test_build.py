@@ -37,7 +37,7 @@ def test_returned_lost_devices_do_not_count_towards_width() -> None:
     """Returned devices must first be emptied onto others, as the error explains."""
     draft = rings.draft(rings.devices(1, 3, 1))
     epoch = build(draft, None).epoch
-    alone = epoch.going_on_without({device.id for device in draft.devices[1:]})
+    alone = epoch.with_lost_devices({device.id for device in draft.devices[1:]})
     with pytest.raises(Refused, match=r"there are 1\..*come back.*ring replace"):
         build(draft, alone)
 
@@ -106,7 +106,7 @@ def test_joint_epoch_has_both_replica_sets_and_stable_only_the_new() -> None:
         assert (joint.since[partition], stable.since[partition]) == (2, 3)
         assert next(stable.handoffs(partition, 3)).id == move.source
     back = joint.reverted()
-    assert (back.number, back.joint, back.turned_back) == (3, False, True)
+    assert (back.number, back.joint, back.aborted) == (3, False, True)
     for partition in range(first.part_count):
         assert [device.id for device in back.primaries(partition, 3)] == [
             device.id for device in first.primaries(partition, 3)
@@ -127,7 +127,7 @@ def test_ring_without_lost_devices_keeps_pending_move_sources() -> None:
     change = build(draft.without_device(0), build(draft, None).epoch)
     assert change.joint is not None
     for epoch in (change.epoch, change.joint.reverted()):
-        alone = decode_epoch(encode_epoch(epoch.going_on_without({1, 2})), "a ring")
+        alone = decode_epoch(encode_epoch(epoch.with_lost_devices({1, 2})), "a ring")
         for partition in range(epoch.part_count):
             source = epoch.source(partition, 3)
             if source is None or source.device.id in {1, 2}:
@@ -295,7 +295,7 @@ def test_thousand_device_ring_is_balanced_and_grows_with_few_moves() -> None:
     draft = Draft(Settings(16, 1), rings.policies(3), devices)
     epoch = build(draft, None).epoch
     report = report_table(epoch, 3)
-    assert max(abs(row.held - row.share) for row in report.rows) < 1
+    assert max(abs(row.assigned - row.share) for row in report.rows) < 1
     assert report.dispersion_percent == 0
     server = tuple(rings.device(2000 + n, zone=0, node=999) for n in range(10))
     spread = tuple(rings.device(2000 + n, zone=n % 5, node=n % 5 * 100) for n in range(10))

@@ -5,8 +5,8 @@ import pytest
 
 from ring.device import Device
 from ring.grid import Grid, lay_out
-from ring.initial_placement import deal
-from ring.seeded_random import Chance
+from ring.initial_placement import initial_table
+from ring.seeded_random import SeededRandom
 from ring.target import device_shares, partition_goal
 from ring.tree import grow
 from tests.model import rings
@@ -23,7 +23,7 @@ def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
 def test_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int, int, int]) -> None:
     """This holds for any topology, even where one domain takes several replicas."""
     grid = grid_for(rings.devices(*shape), width, 64)
-    table = deal(grid, 64, width, Chance(5))
+    table = initial_table(grid, 64, width, SeededRandom(5))
     assert np.bincount(table.ravel()).tolist() == grid.device_total.tolist()
     assert not grid.violation(table).any()
 
@@ -33,7 +33,7 @@ def test_a_device_shares_partitions_with_nearly_all_others() -> None:
 
     Plain dealing would give it only two or three.
     """
-    table = deal(grid_for(rings.devices(1, 40, 1), 3, 1024), 1024, 3, Chance(5))
+    table = initial_table(grid_for(rings.devices(1, 40, 1), 3, 1024), 1024, 3, SeededRandom(5))
     for device_index in range(40):
         partners = set(table[:, (table == device_index).any(axis=0)].ravel().tolist())
         assert len(partners) >= 36
@@ -41,6 +41,6 @@ def test_a_device_shares_partitions_with_nearly_all_others() -> None:
 
 def test_no_device_is_always_the_first_replica() -> None:
     """Each replica number is spread over all devices."""
-    table = deal(grid_for(rings.devices(3, 2, 1), 3, 1024), 1024, 3, Chance(5))
+    table = initial_table(grid_for(rings.devices(3, 2, 1), 3, 1024), 1024, 3, SeededRandom(5))
     for replica in table:
         assert np.bincount(replica, minlength=6).min() > 100

@@ -5,8 +5,8 @@ import numpy as np
 from ring.device import Device
 from ring.exchange import Exchange
 from ring.grid import Grid, lay_out
-from ring.initial_placement import deal
-from ring.seeded_random import Chance
+from ring.initial_placement import initial_table
+from ring.seeded_random import SeededRandom
 from ring.target import device_shares, partition_goal
 from ring.tree import grow
 from tests.model import rings
@@ -29,8 +29,8 @@ def grids(before: tuple[Device, ...], added: tuple[Device, ...]) -> tuple[Grid, 
 def test_new_devices_are_filled_with_fewest_moves_one_per_partition() -> None:
     """Every move goes from an overfull device to an underfull one."""
     old, new = grids(rings.devices(4, 3, 2), rings.devices(4, 1, 1, first_id=100))
-    before = deal(old, PART_COUNT, 3, Chance(1))
-    exchange = Exchange(new, before.copy(), Chance(2))
+    before = initial_table(old, PART_COUNT, 3, SeededRandom(1))
+    exchange = Exchange(new, before.copy(), SeededRandom(2))
     exchange.run(again=False)
     counts = np.bincount(exchange.table.ravel(), minlength=28)
     assert counts.tolist() == new.device_total.tolist()
@@ -47,10 +47,10 @@ def test_partition_moves_twice_only_with_again() -> None:
     tree = grow(nodes)
     shares = device_shares(tree, [1.0, 0.0, 0.0, 1.0, 1.0], 3, overload=None)
     new = lay_out(tree, partition_goal(tree, shares, PART_COUNT, [0] * 5))
-    exchange = Exchange(new, deal(old, PART_COUNT, 3, Chance(1)), Chance(2))
+    exchange = Exchange(new, initial_table(old, PART_COUNT, 3, SeededRandom(1)), SeededRandom(2))
     exchange.run(again=False)
     assert exchange.moved.sum(axis=0).tolist() == [1] * PART_COUNT
     exchange.run(again=True)
     moved = exchange.moved.sum(axis=0)
     assert moved.max() == 2
-    assert np.count_nonzero(moved == 2) > 0.95 * PART_COUNT  # `settle` handles the rest.
+    assert np.count_nonzero(moved == 2) > 0.95 * PART_COUNT  # `rebalance_exactly` handles the rest.

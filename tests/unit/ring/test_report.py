@@ -14,7 +14,7 @@ def test_even_ring_reports_perfect_balance() -> None:
     """Four equal nodes with 64 partitions hold 48 replicas each."""
     report = report_table(build(rings.draft(rings.devices(1, 4, 1)), None).epoch, 3)
     assert (report.balance_percent, report.dispersion_percent) == (0, 0)
-    assert [row.held for row in report.rows] == [48] * 4
+    assert [row.assigned for row in report.rows] == [48] * 4
 
 
 def test_balance_is_reported_against_share_and_weight() -> None:

@@ -5,9 +5,9 @@ import pytest
 
 from core.errors import Bug
 from ring.device import Device
-from ring.exact_rebalance import settle
+from ring.exact_rebalance import rebalance_exactly
 from ring.grid import Grid, lay_out
-from ring.seeded_random import Chance
+from ring.seeded_random import SeededRandom
 from ring.target import Goal, device_shares, partition_goal
 from ring.tree import grow
 from tests.model import rings
@@ -26,10 +26,10 @@ def test_any_table_is_settled_exactly(width: int, shape: tuple[int, int, int]) -
     grid = grid_for(rings.devices(*shape), width, 16)
     device_count = len(grid.member[-1])
     crowded = np.repeat(np.arange(width, dtype=np.int32)[:, None], 16, axis=1)
-    noise = (Chance(3).words(width * 16) % np.uint64(device_count)).astype(np.int32)
+    noise = (SeededRandom(3).words(width * 16) % np.uint64(device_count)).astype(np.int32)
     for start in (crowded, noise.reshape(width, 16)):
         unmoved = np.zeros(start.shape, dtype=np.bool_)
-        goal = settle(grid, start, unmoved, Chance(4))
+        goal = rebalance_exactly(grid, start, unmoved, SeededRandom(4))
         assert np.bincount(goal.ravel(), minlength=device_count).tolist() == (
             grid.device_total.tolist()
         )
@@ -40,8 +40,8 @@ def test_settled_table_is_unchanged() -> None:
     grid = grid_for(rings.devices(3, 2, 1), 3, 16)
     start = np.zeros((3, 16), dtype=np.int32)
     unmoved = np.zeros(start.shape, dtype=np.bool_)
-    settled = settle(grid, start, unmoved, Chance(4))
-    assert (settle(grid, settled, unmoved, Chance(5)) == settled).all()
+    settled = rebalance_exactly(grid, start, unmoved, SeededRandom(4))
+    assert (rebalance_exactly(grid, settled, unmoved, SeededRandom(5)) == settled).all()
 
 
 def test_totals_are_met_through_the_only_eligible_partition() -> None:
@@ -54,7 +54,7 @@ def test_totals_are_met_through_the_only_eligible_partition() -> None:
     )
     start = np.array([[0, 0], [2, 1]], dtype=np.int32)
     grid = lay_out(tree, goal)
-    result = settle(grid, start, np.zeros((2, 2), dtype=np.bool_), Chance(1))
+    result = rebalance_exactly(grid, start, np.zeros((2, 2), dtype=np.bool_), SeededRandom(1))
     assert [sorted(row) for row in result.T.tolist()] == [[0, 2], [1, 2]]
 
 
@@ -67,9 +67,9 @@ def test_impossible_goal_raises_bug_instead_of_looping() -> None:
         high=((1,), (1,), (1,), (1, 0)),
     )
     with pytest.raises(Bug):
-        settle(
+        rebalance_exactly(
             lay_out(tree, bad),
             np.zeros((1, 2), dtype=np.int32),
             np.zeros((1, 2), dtype=np.bool_),
-            Chance(1),
+            SeededRandom(1),
         )

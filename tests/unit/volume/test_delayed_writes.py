@@ -16,7 +16,7 @@ from core.errors import NotFound
 from sim.block.crash import SMALL, in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
-from volume.context import site_of
+from volume.context import create_context
 from volume.contract import BLOCK_BYTES, Fenced, Overtaken
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
@@ -53,9 +53,9 @@ class Freezing(CrashObjects):
         await self._pass()
         return await super().find(*args)
 
-    async def read_some(self, *args: Any) -> Any:
+    async def read_byte_ranges(self, *args: Any) -> Any:
         await self._pass()
-        return await super().read_some(*args)
+        return await super().read_byte_ranges(*args)
 
     async def remove(self, *args: Any) -> None:
         await self._pass()
@@ -90,7 +90,7 @@ async def end(volumes: StoreVolumes) -> None:
 
 async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
     objects = Freezing()
-    volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), SMALL))
+    volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
     await volumes.create("v", 4 * B)
     disk = await volumes.attach("v", "user")
     await disk.write(0, b"a" * B, durable=True)
@@ -156,7 +156,7 @@ def owner_beside(steps: int) -> str:
 
     async def work(env: SimEnv) -> None:
         objects = Freezing()
-        volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
         await volumes.create("v", 4 * B)
         await (await volumes.attach("v", "before")).close()
         objects.left = steps

@@ -51,7 +51,7 @@ def test_4_kib_extents_take_four_bytes_each() -> None:
 @pytest.mark.slow
 def test_write_amplification_stays_below_2_5() -> None:
     """The writes are uniformly random on a full volume, at the default fill ratio."""
-    tuning = STANDARD._replace(batch_blocks=64, collect_min_blocks=64, look_every=1)
+    tuning = STANDARD._replace(batch_blocks=64, collect_min_blocks=64, check_every=1)
     figures = amplification(8192, 4, tuning=tuning)
     assert figures.fullness > tuning.full_ratio - 0.02
     assert figures.amplification <= 2.5

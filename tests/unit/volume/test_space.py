@@ -157,7 +157,7 @@ def test_stalled_clone_of_a_purged_parent_fails_cleanly() -> None:
         await volumes.create("v", 128 * B)
         await churn(volumes, 20)
         await volumes.snapshot("v", "s")
-        states = volumes._site.states
+        states = volumes._context.states
         hung, go = asyncio.Event(), asyncio.Event()
 
         class Late(type(states)):  # type: ignore[misc]
@@ -166,7 +166,7 @@ def test_stalled_clone_of_a_purged_parent_fails_cleanly() -> None:
                 await go.wait()
                 await super().add(state)
 
-        slow = StoreVolumes(volumes._site._replace(states=Late(volumes._site.objects)))
+        slow = StoreVolumes(volumes._context._replace(states=Late(volumes._context.objects)))
         making = asyncio.create_task(slow.clone("c", "v", "s"))
         await hung.wait()
         await volumes.drop_snapshot("v", "s")
@@ -177,7 +177,7 @@ def test_stalled_clone_of_a_purged_parent_fails_cleanly() -> None:
             return changed(state, pins=tuple(replace(pin, created_us=0) for pin in state.pins))
 
         await states.change("v", aged)
-        await removal.purge(volumes._site, "v")
+        await removal.purge(volumes._context, "v")
         go.set()
         with pytest.raises(NotFound):
             await making

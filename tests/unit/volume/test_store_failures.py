@@ -14,11 +14,11 @@ from core.errors import Bug, Corrupt, Full, Unavailable, UnknownOutcome
 from sim.block.crash import SMALL, in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
-from volume.context import site_of
-from volume.contract import BLOCK_BYTES, Fenced, Taken
+from volume.context import create_context
+from volume.contract import BLOCK_BYTES, Fenced, WriteAcceptance
 from volume.disk import LogDisk
 from volume.keys import MemoryKeys
-from volume.log import MOMENT_S
+from volume.log import CATCH_UP_DELAY_S
 from volume.manager import StoreVolumes
 from volume.objects import Piece
 from volume.removal import UNFINISHED_S
@@ -54,7 +54,7 @@ class Moody(CrashObjects):
             raise self.error
         await super().add(volume, name, body, mark, stored)
 
-    def near(self, piece: Piece) -> None:
+    def local_reader(self, piece: Piece) -> None:
         """Return None, as if the store were on other machines."""
         del piece
 
@@ -68,7 +68,9 @@ def on_moody(work: Callable[[Moody, StoreVolumes], Awaitable[None]], **tuning: A
     objects = Moody()
 
     async def run(env: SimEnv) -> None:
-        volumes = StoreVolumes(site_of(env, objects, MemoryKeys(env), SMALL._replace(**tuning)))
+        volumes = StoreVolumes(
+            create_context(env, objects, MemoryKeys(env), SMALL._replace(**tuning))
+        )
         await volumes.create("v", 64 * B)
         await work(objects, volumes)
 
@@ -194,22 +196,22 @@ def test_always_flushing_client_is_acknowledged_when_durable() -> None:
         disk = await volumes.attach("v", "test")
         outcomes: list[bool] = []
         for number in range(LONE_WRITES):
-            assert disk.take(number * B, b"a" * B, outcomes.append) == Taken.YES
+            assert disk.try_write(number * B, b"a" * B, outcomes.append) == WriteAcceptance.YES
             assert not disk.flushed()
             await disk.flush()
-        assert disk.take(0, b"b" * B, outcomes.append) == Taken.TOLD_LATER
+        assert disk.try_write(0, b"b" * B, outcomes.append) == WriteAcceptance.DEFERRED
         assert not disk.flushed()
         assert not outcomes
         await asyncio.sleep(1)
         assert outcomes == [True]
         assert disk.flushed()
         objects.error = Full("InsufficientStorage", "no room")
-        assert disk.take(0, b"c" * B, outcomes.append) == Taken.TOLD_LATER
+        assert disk.try_write(0, b"c" * B, outcomes.append) == WriteAcceptance.DEFERRED
         await asyncio.sleep(1)
         assert outcomes == [True, False]
         with pytest.raises(Full):
             await disk.flush()
-        assert disk.take(0, b"d" * B, outcomes.append) == Taken.TOLD_LATER
+        assert disk.try_write(0, b"d" * B, outcomes.append) == WriteAcceptance.DEFERRED
         disk.abandon()
         assert outcomes == [True, False, False]
 
@@ -347,7 +349,7 @@ def test_concurrent_readers_share_one_fetch_and_survive_cancellation() -> None:
         await disk.write(0, b"d" * (256 * B))
         await disk.flush()
         # Until then, reads are served from the batch in memory.
-        await asyncio.sleep(MOMENT_S)
+        await asyncio.sleep(CATCH_UP_DELAY_S)
         before = objects.reads
         results = await asyncio.gather(*(disk.read(B, 2 * B) for _ in range(8)))
         assert objects.reads == before + 1
