@@ -10,7 +10,7 @@ from core.errors import PreconditionFailed
 from objectd import wire
 from sim.workload import absent
 from store.propose import QuorumValue
-from store.range_prepare import NAMES_MAX, RETRY_S, SERIES_S, Series, after
+from store.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, after
 from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
@@ -59,7 +59,7 @@ def test_timed_out_series_prepare_is_retried_soon() -> None:
         await asyncio.sleep(0.1)
         cloud.resume()
         await late
-        await asyncio.sleep(RETRY_S)
+        await asyncio.sleep(SERIES_RETRY_S)
         await add(cloud, 1)
         singles, _ = prepares(cloud)
         for number in range(2, 20):
