@@ -27,7 +27,8 @@ from bench.ceilings import sequential_write
 from core.limits import MIB
 from core.real import RealDisk, RealEnv
 from objectd import wire
-from objectd.device import Device, DeviceIdentity
+from objectd.device import Device
+from objectd.identity import DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
@@ -122,7 +123,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
         done = await run_repair_pass(cluster, store, Throttle(1e15), {0})
         seconds = time.perf_counter() - began
         assert done.complete
-        assert not done.put_off
+        assert not done.postponed
         target = cluster.targets[0]
         frame = await target.link.ask(wire.STATUS, 0, b"")
         [status] = wire.decode_status(frame.body)

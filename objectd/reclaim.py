@@ -12,19 +12,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from core.ballot import ZERO, stage_of
-from objectd import wire
+from objectd import maintenance_wire, wire
+from objectd.damage import Damage
+from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import Scanned
 from objectd.rpc.in_flight import while_counted
-
-if TYPE_CHECKING:
-    from objectd.device import Device
 
 Done = Callable[[OSError | None], None]
 Name = tuple[bytes, bytes]  # A name and its ballot.
@@ -34,9 +33,11 @@ SCANNED_MAX = 5000  # Maximum rows scanned per page of tombstones.
 class Reclaim:
     """The range floors and tombstone removal of one device."""
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: IndexedLog, generation: Generation, damage: Damage) -> None:
         self._device = device
-        self._coming: dict[bytes, bytes] = {}
+        self._generation = generation
+        self._damage = damage
+        self._pending_floors: dict[bytes, bytes] = {}
         self._forgetting: Counter[bytes] = Counter()  # Keyed by range ID plus name.
 
     # -- Applying log records ---------------------------------------------------------------------
@@ -64,10 +65,10 @@ class Reclaim:
         is not enough.
         """
         range_id = scanned.key[: wire.RANGE_BYTES]
-        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.place
+        limit = records.drop_limit(scanned.key[wire.RANGE_BYTES :]) or scanned.position
         for name, ballot in records.decode_forget_head(scanned.head).rows:
             row = self._device.register(range_id, name)
-            if row is not None and row.ballot <= ballot and row.place < limit:
+            if row is not None and row.ballot <= ballot and row.position < limit:
                 self._remove(range_id, name, row)
 
     def _remove(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
@@ -77,27 +78,27 @@ class Reclaim:
         device.index.delete(key)
         if row.expires_s:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))
-        device.generation.replacing(row)
+        self._generation.replacing(row)
         device.register_count -= 1
-        device.account_segment(row.place, -1)
+        device.account_segment(row.position, -1)
         device.count_register(range_id, name, row, None)
-        device.damage.register_replaced(key)
+        self._damage.register_replaced(key)
 
     # -- Writing ----------------------------------------------------------------------------------
 
     def floor(self, range_id: bytes) -> bytes:
         """Return the floor that applies to calls, including one still being written."""
         stored = self._device.stats(range_id).floor
-        coming = self._coming.get(range_id)
+        coming = self._pending_floors.get(range_id)
         return stored if coming is None else max(stored, coming)
 
     def write_floor(self, range_id: bytes, floor: bytes, done: Done) -> None:
         """Write a floor durably. It takes effect immediately."""
-        self._coming[range_id] = max(floor, self._coming.get(range_id, ZERO))
+        self._pending_floors[range_id] = max(floor, self._pending_floors.get(range_id, ZERO))
 
         def written(error: OSError | None) -> None:
-            if self._coming.get(range_id) == floor:
-                del self._coming[range_id]
+            if self._pending_floors.get(range_id) == floor:
+                del self._pending_floors[range_id]
             done(error)
 
         self._device.write(records.FLOOR, range_id, floor, (), written)
@@ -146,11 +147,11 @@ class Reclaim:
         tombstone_flags = []
         for name, ballot in names:
             row = self._device.register(range_id, name)
-            gone = row is not None and row.ballot == ballot and row.flags & wire.GONE
+            gone = row is not None and row.ballot == ballot and row.flags & wire.TOMBSTONE
             tombstone_flags.append(bool(gone))
         return tombstone_flags
 
-    def tombstones(self, message: wire.TombstonesCall) -> wire.Tombstones:
+    def tombstones(self, message: maintenance_wire.TombstonesCall) -> maintenance_wire.Tombstones:
         """Return a page of tombstones.
 
         `after` is an index key, so paging is stable under concurrent changes.
@@ -162,8 +163,8 @@ class Reclaim:
         scan = self._device.index.scan(start, base + b"\xff" * 24)
         for looked, (key, value) in enumerate(scan):
             if looked == SCANNED_MAX:
-                return wire.Tombstones(page, last)
+                return maintenance_wire.Tombstones(page, last)
             last = key[len(base) :]
-            if rows.peek_flags(value) & wire.GONE and rows.peek_ballot(value) <= message.upto:
+            if rows.peek_flags(value) & wire.TOMBSTONE and rows.peek_ballot(value) <= message.upto:
                 page.append((rows.peek_name(value) or last, rows.peek_ballot(value)))
-        return wire.Tombstones(page, b"")
+        return maintenance_wire.Tombstones(page, b"")

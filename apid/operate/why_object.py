@@ -10,7 +10,7 @@ import asyncio
 from typing import Any, NamedTuple
 
 from core.errors import NotFound, RingstackError
-from objectd import wire
+from objectd import maintenance_wire, wire
 from ring.device import Device
 from store import names
 from store.cluster import Cluster, Placement, Target
@@ -116,7 +116,7 @@ def _state(status: int, head: bytes, version: bytes) -> str:
         return "bad"
     if status != wire.OK:
         return "silent"
-    register = wire.decode_held(head)
+    register = wire.decode_replica_state(head)
     if register.ballot == version or not (version or register.flags & wire.LIVE):
         return "good"
     return "older" if any(register.ballot) else "absent"
@@ -166,9 +166,9 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
 
 
 async def _piece(target: Target, blob: bytes, piece: int) -> str:
-    head = wire.encode(wire.HaveCall([(blob, piece)]))
+    head = wire.encode(maintenance_wire.HaveCall([(blob, piece)]))
     try:
-        (is_present,) = wire.decode_have(
+        (is_present,) = maintenance_wire.decode_have(
             await call_for_body(target.link, wire.HAVE, target.device, head)
         )
     except RingstackError:

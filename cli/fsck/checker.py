@@ -28,12 +28,12 @@ from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.rpc.frame import Frame
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.index import rows
 from store import names
 from store.cluster import Cluster, Target
 from store.record import Extent
-from store.repair.peers import answer, call_for_body
+from store.repair.peers import call_device, call_for_body
 
 PAGE = 2_000
 TRIES = 4
@@ -70,8 +70,8 @@ class Checker:
         self._ranges: dict[bytes, set[int]] = defaultdict(set)
         self._speakers: dict[bytes, int] = {}
         self._pieces: dict[bytes, Pieces] = {}
-        self._uncertain: dict[tuple[bytes, bytes], wire.NamingRow] = {}
-        self._doubted: list[wire.NamingRow] = []
+        self._uncertain: dict[tuple[bytes, bytes], maintenance_wire.ReferencingRecord] = {}
+        self._doubted: list[maintenance_wire.ReferencingRecord] = []
         self._swept = 0  # The last completed sweep pass.
         self.report = Report()
 
@@ -105,15 +105,15 @@ class Checker:
         for target in self._placement.targets.values():
             name = self._names[target.device]
             try:
-                frame = await answer(target.link, wire.GENERATION, target.device, b"")
+                frame = await call_device(target.link, wire.GENERATION, target.device, b"")
                 body = await call_for_body(target.link, wire.STATUS, target.device, b"")
             except Unavailable:
                 self.report.find("away", f"{name} is unreachable")
                 continue
             self._targets[target.device] = target
-            state = wire.decode_generation(frame.head)
+            state = maintenance_wire.decode_generation(frame.head)
             # A running or postponed sweep pass has not dropped anything yet.
-            swept = state.number - state.whole
+            swept = state.number - state.complete
             self._swept = max(self._swept, swept)
             if frame.epoch != epoch:
                 self.report.notes.append(f"{name} uses ring epoch {frame.epoch}, not {epoch}")
@@ -143,8 +143,8 @@ class Checker:
     async def _ranges_of(self, target: Target) -> None:
         after = b""
         while True:
-            head = wire.encode(wire.RangesCall(after, PAGE))
-            page = wire.decode_ranges(
+            head = wire.encode(maintenance_wire.RangesCall(after, PAGE))
+            page = maintenance_wire.decode_ranges(
                 await call_for_body(target.link, wire.RANGES, target.device, head)
             )
             for row in page:
@@ -243,7 +243,9 @@ class Checker:
             *(target.link.ask(wire.READ, target.device, head) for target in targets)
         )
         return {
-            position: wire.decode_held(frame.head).ballot if frame.status == wire.OK else ZERO
+            position: wire.decode_replica_state(frame.head).ballot
+            if frame.status == wire.OK
+            else ZERO
             for position, frame in enumerate(frames)
         }
 
@@ -251,10 +253,9 @@ class Checker:
         findings = []
         for device in (self._ranges[range_id] - homes) & self._targets.keys():
             stats = await self._stats(self._targets[device], range_id)
-            if stats.held and not self._placement.epoch.joint:
-                text = (
-                    f"{self._names[device]} holds {stats.held} registers of range {range_id.hex()}"
-                )
+            if stats.stored_count and not self._placement.epoch.joint:
+                name, count = self._names[device], stats.stored_count
+                text = f"{name} holds {count} registers of range {range_id.hex()}"
                 findings.append(Finding("stray", text))
         return findings
 
@@ -264,7 +265,9 @@ class Checker:
             raise Unavailable("Away", "the device is unreachable")
         for _ in range(TRIES):
             before = await self._stats(target, range_id)
-            listed = [row async for row in self._rows(target, range_id)] if before.held else []
+            listed = (
+                [row async for row in self._rows(target, range_id)] if before.stored_count else []
+            )
             after = await self._stats(target, range_id)
             if before == after:
                 break
@@ -322,9 +325,9 @@ class Checker:
         tallies: dict[bytes, tuple[int, int, bytes]] = {}
         after = b""
         while True:
-            head = wire.encode(wire.PartitionsCall(after, PAGE))
+            head = wire.encode(maintenance_wire.PartitionsCall(after, PAGE))
             body = await call_for_body(target.link, wire.PARTITIONS, target.device, head)
-            page = wire.decode_pieces(body)
+            page = maintenance_wire.decode_pieces(body)
             for row in page:
                 tallies[row.key] = (row.pieces, row.size_bytes, row.digest)
             if len(page) < PAGE:
@@ -338,13 +341,13 @@ class Checker:
         listed: list[tuple[bytes, int, int]] = []
         after = b""
         while True:
-            head = wire.encode(wire.BlobsCall(after, PAGE))
-            page = wire.decode_blobs(
+            head = wire.encode(maintenance_wire.BlobsCall(after, PAGE))
+            page = maintenance_wire.decode_blobs(
                 await call_for_body(target.link, wire.BLOBS, target.device, head)
             )
             for row in page:
                 partition = self._placement.epoch.partition(row.blob)
-                key = wire.piece_partition(row.policy, partition, row.fragment)
+                key = maintenance_wire.piece_partition(row.policy, partition, row.fragment)
                 count, size, digest = counted.get(key, (0, 0, bytes(16)))
                 digest = rows.fold(digest, rows.piece_digest(row.blob))
                 counted[key] = (count + 1, size + row.size, digest)
@@ -373,9 +376,9 @@ class Checker:
     async def _records_of(self, target: Target) -> None:
         after = b""
         while True:
-            head = wire.encode(wire.NamingCall(0, False, after))
-            body = await call_for_body(target.link, wire.NAMING, target.device, head)
-            page = wire.decode_naming(body)
+            head = wire.encode(maintenance_wire.ReferencesCall(0, False, after))
+            body = await call_for_body(target.link, wire.REFERENCES, target.device, head)
+            page = maintenance_wire.decode_references(body)
             for row in page.rows:
                 speaker = self._speakers.get(row.range_id, -1)
                 if speaker == target.device:
@@ -390,7 +393,7 @@ class Checker:
             if not after:
                 return
 
-    def _check_record(self, row: wire.NamingRow) -> None:
+    def _check_record(self, row: maintenance_wire.ReferencingRecord) -> None:
         """Mark a record's blobs as referenced, and queue a recheck if pieces are missing."""
         self.report.looked["records"] += 1
         is_complete = True
@@ -402,7 +405,7 @@ class Checker:
         if not is_complete:
             self._doubted.append(row)
 
-    def _blobs(self, row: wire.NamingRow) -> Iterable[Extent]:
+    def _blobs(self, row: maintenance_wire.ReferencingRecord) -> Iterable[Extent]:
         try:
             return names.blobs_of(row.meta)
         except Corrupt as error:
@@ -417,7 +420,7 @@ class Checker:
         }
         return missing_pieces(extent, pieces, policy, homes)
 
-    async def _recheck_record(self, row: wire.NamingRow, *, last: bool) -> None:
+    async def _recheck_record(self, row: maintenance_wire.ReferencingRecord, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
         now = await self._newest(row)
         if now is None:
@@ -432,8 +435,10 @@ class Checker:
                 return
             self.report.find(*lack.finding(repr(row.name.decode()), extent.blob))
 
-    async def _newest(self, row: wire.NamingRow) -> wire.NamingRow | None:
-        best: wire.NamingRow | None = None
+    async def _newest(
+        self, row: maintenance_wire.ReferencingRecord
+    ) -> maintenance_wire.ReferencingRecord | None:
+        best: maintenance_wire.ReferencingRecord | None = None
         top = b""
         call = wire.Read(row.range_id, row.name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
         for target in self._placement.index_replicas(row.range_id).targets:
@@ -442,13 +447,17 @@ class Checker:
             frame = await target.link.ask(wire.READ, target.device, wire.encode(call))
             if frame.status != wire.OK:
                 continue
-            register = wire.decode_held(frame.head)
+            register = wire.decode_replica_state(frame.head)
             if register.ballot > top:
                 top = register.ballot
                 start = register.summary_bytes
                 meta = bytes(frame.body[start : start + register.meta_bytes])
-                live = register.flags & wire.NAMES
-                best = wire.NamingRow(row.range_id, row.name, top, meta) if live else None
+                live = register.flags & wire.HAS_BLOBS
+                best = (
+                    maintenance_wire.ReferencingRecord(row.range_id, row.name, top, meta)
+                    if live
+                    else None
+                )
         return best
 
     async def _piece_locations(self, extent: Extent) -> Pieces:
@@ -456,10 +465,10 @@ class Checker:
         policy = self._placement.policies[extent.policy]
         numbers = sorted({*range(policy.width), 64})
         blob_pieces = Pieces([])
-        head = wire.encode(wire.HaveCall([(extent.blob, number) for number in numbers]))
+        head = wire.encode(maintenance_wire.HaveCall([(extent.blob, number) for number in numbers]))
         for target in self._targets.values():
             body = await call_for_body(target.link, wire.HAVE, target.device, head)
-            for number, is_present in zip(numbers, wire.decode_have(body), strict=True):
+            for number, is_present in zip(numbers, maintenance_wire.decode_have(body), strict=True):
                 if is_present:
                     blob_pieces.places.append((target.device, number))
         return blob_pieces
@@ -537,7 +546,7 @@ class Checker:
         self.report.looked["bytes"] += len(frame.body)
         good = frame.status == wire.OK
         if good:
-            register = wire.decode_held(frame.head)
+            register = wire.decode_replica_state(frame.head)
             good = not register.meta_bytes or wire.digest_of(frame.body) == register.digest
         if not good:
             where = f"{self._names[target.device]}: register {name!r} of range {range_id.hex()}"

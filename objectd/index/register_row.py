@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from objectd import wire
+from objectd.damage import Damage
+from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.segment_scanner import Scanned
 
-if TYPE_CHECKING:
-    from objectd.device import Device
 
-
-def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
+def apply_register(
+    device: IndexedLog, generation: Generation, damage: Damage, scanned: Scanned, body: bytes
+) -> None:
     """Update a register's row from a record. The highest ballot wins in any order."""
     head = records.decode_register_head(scanned.head)
     range_id, name = scanned.key[: wire.RANGE_BYTES], scanned.key[wire.RANGE_BYTES :]
@@ -22,13 +22,15 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
     value = device.index.get(key)
     old = None if value is None else rows.unpack_register(value)
     if old is not None:
-        if old.ballot > head.ballot or (old.ballot == head.ballot and old.place == scanned.place):
+        if old.ballot > head.ballot or (
+            old.ballot == head.ballot and old.position == scanned.position
+        ):
             return
         if old.ballot == head.ballot and not body and scanned.header.body_bytes:
             return  # A damaged copy never replaces an intact one.
-        device.account_segment(old.place, -1)
+        device.account_segment(old.position, -1)
         if old.ballot < head.ballot:
-            device.generation.replacing(old)
+            generation.replacing(old)
         if old.expires_s:
             device.index.delete(rows.expiry_key(old.expires_s, range_id, name))
     else:
@@ -42,7 +44,7 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
         head.size,
         head.expires_s,
         head.digest,
-        scanned.place,
+        scanned.position,
         0 if damaged else head.summary_bytes,
         0 if damaged else head.meta_bytes,
         scanned.header.body_bytes - (0 if damaged else end),
@@ -53,9 +55,9 @@ def apply_register(device: Device, scanned: Scanned, body: bytes) -> None:
     device.index.put(key, rows.pack_register(row))
     if head.expires_s and head.flags & wire.LIVE:
         device.index.put(rows.expiry_key(head.expires_s, range_id, name), b"")
-    device.account_segment(scanned.place, 1)
+    device.account_segment(scanned.position, 1)
     device.count_register(range_id, name, old, row)
     if damaged:
-        device.damage.queue_register_repair(range_id, name)
+        damage.queue_register_repair(range_id, name)
     else:
-        device.damage.register_replaced(key)
+        damage.register_replaced(key)

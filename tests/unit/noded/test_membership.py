@@ -21,7 +21,7 @@ from noded.conductor import RingFiles
 from noded.gossip import accept_membership
 from noded.main import release_removed_devices, stage_returning_devices
 from noded.primary import TOKEN_S
-from objectd.device import DeviceIdentity
+from objectd.identity import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore

@@ -9,20 +9,20 @@ import msgspec
 import pytest
 
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import seal
 from tests.unit.objectd.test_server import on_node
 
 BLOB, OTHER = b"b" * 16, b"c" * 16
-NAMES = wire.LIVE | wire.NAMES
+NAMES = wire.LIVE | wire.HAS_BLOBS
 
 
-async def begin(node: Node, number: int) -> wire.GenerationState:
-    frame = await node.call(wire.BEGIN_SWEEP, wire.SweepCall(number))
+async def begin(node: Node, number: int) -> maintenance_wire.GenerationState:
+    frame = await node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(number))
     assert frame.status == wire.OK
-    return wire.decode_generation(frame.head)
+    return maintenance_wire.decode_generation(frame.head)
 
 
 async def name(
@@ -40,10 +40,12 @@ async def naming(node: Node, number: int) -> list[bytes] | int:
     for replaced in (False, True):
         after = b""
         while True:
-            frame = await node.call(wire.NAMING, wire.NamingCall(number, replaced, after))
+            frame = await node.call(
+                wire.REFERENCES, maintenance_wire.ReferencesCall(number, replaced, after)
+            )
             if frame.status != wire.OK:
                 return frame.status
-            page = wire.decode_naming(frame.body)
+            page = maintenance_wire.decode_references(frame.body)
             metas += [row.meta for row in page.rows]
             after = page.after
             if not after:
@@ -56,8 +58,8 @@ def meta_of(clock: int, meta: int = 20) -> bytes:
 
 
 async def stamps(node: Node) -> dict[bytes, int]:
-    frame = await node.call(wire.BLOBS, wire.BlobsCall(b"", 100))
-    return {row.blob: row.stamp for row in wire.decode_blobs(frame.body)}
+    frame = await node.call(wire.BLOBS, maintenance_wire.BlobsCall(b"", 100))
+    return {row.blob: row.stamp for row in maintenance_wire.decode_blobs(frame.body)}
 
 
 async def touch(node: Node, *blobs: bytes) -> list[int | None]:
@@ -74,9 +76,9 @@ def test_generation_is_not_raised_on_a_full_disk() -> None:
     """Otherwise, records with blobs would be rejected for hours after space is freed."""
 
     async def work(node: Node) -> None:
-        assert (await begin(node, 1)).whole
+        assert (await begin(node, 1)).complete
         node.platter.write_errno = errno.ENOSPC
-        calls = [node.call(wire.BEGIN_SWEEP, wire.SweepCall(2)) for _ in range(2)]
+        calls = [node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(2)) for _ in range(2)]
         assert [frame.status for frame in await asyncio.gather(*calls)] == [wire.FULL] * 2
         node.platter.write_errno = 0
         assert await name(node, b"a", 5, basis=1, stamp=1) == wire.OK
@@ -94,7 +96,7 @@ def test_records_replaced_during_a_pass_are_still_listed() -> None:
             assert await name(node, register_name, 5, basis=0, stamp=0, meta=meta) == wire.OK
         await node.accept(b"inline", ballot(5), body_parts(9))
         initial_metas = sorted([meta_of(5), meta_of(5, 5000), meta_of(5)])
-        assert (await begin(node, 1)).whole
+        assert (await begin(node, 1)).complete
         assert await naming(node, 1) == initial_metas
         assert await name(node, b"a", 6, basis=1, stamp=1) == wire.OK
         assert await name(node, b"b", 7, basis=1, stamp=1) == wire.OK
@@ -106,11 +108,11 @@ def test_records_replaced_during_a_pass_are_still_listed() -> None:
         node.device.commit_index()
         await node.restart()
         assert await naming(node, 1) == everything
-        await node.call(wire.END_SWEEP, wire.SweepCall(1))
+        await node.call(wire.END_SWEEP, maintenance_wire.SweepCall(1))
         assert await naming(node, 1) == wire.ABSENT
         node.device.commit_index()
         assert not list(node.device.index.scan(b"W", b"X"))
-        assert (await begin(node, 2)).whole
+        assert (await begin(node, 2)).complete
         assert await naming(node, 2) == sorted([meta_of(6), meta_of(8), meta_of(5)])
 
     on_node(work)
@@ -140,9 +142,9 @@ def test_index_rebuild_makes_the_current_generation_incomplete() -> None:
         await begin(node, 1)
         await node.restart(power_loss=True)
         assert await naming(node, 1) == wire.ABSENT
-        assert not (await begin(node, 1)).whole
+        assert not (await begin(node, 1)).complete
         assert node.device.generation.number == 1
-        assert (await begin(node, 2)).whole
+        assert (await begin(node, 2)).complete
         assert await naming(node, 2) == [meta_of(5)]
 
     on_node(work)
@@ -162,7 +164,7 @@ def test_segment_with_replaced_records_is_kept_until_the_pass_ends() -> None:
         await node.restart()
         assert await compact.compact_once(node.device) is None
         assert await naming(node, 1) == sorted([meta_of(5, 5000), meta_of(6)])
-        await node.call(wire.END_SWEEP, wire.SweepCall(1))
+        await node.call(wire.END_SWEEP, maintenance_wire.SweepCall(1))
         assert await compact.compact_once(node.device) == 1
 
     on_node(work)
@@ -179,7 +181,7 @@ def test_records_with_old_basis_or_old_blobs_are_rejected() -> None:
         assert await name(node, b"a", 6, basis=3, stamp=2) == wire.OK
         assert await name(node, b"a", 7, basis=3, stamp=wire.NOTHING_NEW) == wire.OK
         assert (await node.accept(b"a", ballot(8), body_parts(1))).status == wire.OK
-        assert wire.decode_held((await node.read(b"a")).head).generation == 3
+        assert wire.decode_replica_state((await node.read(b"a")).head).generation == 3
 
     on_node(work)
 
@@ -203,7 +205,7 @@ def test_prepare_propagates_a_higher_generation() -> None:
 
     async def work(node: Node) -> None:
         call = wire.Prepare(RANGE, b"n", ballot(5), wire.WANT_ALL, 4)
-        replica_state = wire.decode_held((await node.call(wire.PREPARE, call)).head)
+        replica_state = wire.decode_replica_state((await node.call(wire.PREPARE, call)).head)
         assert replica_state.generation == node.device.generation.number == 4
         await node.restart(power_loss=True)
         assert node.device.generation.number == 4

@@ -6,9 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.log import hints
-from objectd.maintenance import compact
+from objectd.maintenance import compact, hint_files
 from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import GRAVE, RANGE, raise_floor, reclaim, seal
@@ -23,11 +23,11 @@ async def fill(node: Node) -> None:
     await node.accept(b"large", ballot(5), body_parts(2, meta_bytes=5000))
     await node.accept(b"bare", ballot(5), (b"", b"", b"inline only"))
     await node.accept(b"n" * 900, ballot(6), body_parts(3))
-    await node.accept(b"dead", ballot(5), GRAVE, flags=wire.GONE)
+    await node.accept(b"dead", ballot(5), GRAVE, flags=wire.TOMBSTONE)
     await raise_floor(node, ballot(6))
     assert await reclaim(node, (b"dead", ballot(5))) == 1
     await node.call(wire.FENCE, wire.Fence(RANGE, 2, wire.ANY_CONFIG))
-    await node.call(wire.BEGIN_SWEEP, wire.SweepCall(1))
+    await node.call(wire.BEGIN_SWEEP, maintenance_wire.SweepCall(1))
     await node.call(wire.TOUCH, wire.TouchCall([b"a" * 16]))
     await node.call(wire.DROP_BLOBS, wire.DropBlobs([b"b" * 16]))
     await seal(node)
@@ -50,11 +50,11 @@ def test_index_built_with_hints_equals_index_built_without() -> None:
         await fill(node)
         await node.restart(power_loss=True)
         without = rows_of(node)
-        assert await hints.write_missing(node.device) == 1
-        assert await hints.write_missing(node.device) == 0
+        assert await hint_files.write_missing(node.device) == 1
+        assert await hint_files.write_missing(node.device) == 0
         hint = hint_of(node)
         assert hint is not None
-        assert len(hint) * hints.WORTH_SHARE < node.device.log.segment_bytes(1)
+        assert len(hint) * hints.SIZE_RATIO_MIN < node.device.log.segment_bytes(1)
         await node.restart(power_loss=True)
         assert rows_of(node) == without
         assert list(verify_device(node.device, deep=True)) == []
@@ -79,7 +79,7 @@ def test_invalid_hint_is_ignored(data: st.DataObject) -> None:
 
     async def work(node: Node) -> None:
         await fill(node)
-        await hints.write_missing(node.device)
+        await hint_files.write_missing(node.device)
         hint = hint_of(node)
         assert hint is not None
         size = node.device.log.segment_bytes(1)
@@ -108,7 +108,7 @@ def test_segment_of_small_records_gets_no_hint() -> None:
         for number in range(300):
             await node.accept(b"%d" % number, ballot(5), body_parts(number))
         await seal(node)
-        assert await hints.write_missing(node.device) == 0
+        assert await hint_files.write_missing(node.device) == 0
         assert hint_of(node) is None
 
     on_node(work)
@@ -118,7 +118,7 @@ def test_hint_is_removed_with_its_segment() -> None:
 
     async def work(node: Node) -> None:
         await fill(node)
-        await hints.write_missing(node.device)
+        await hint_files.write_missing(node.device)
         assert hint_of(node) is not None
         await compact.compact_segment(node.device, 1)
         assert hint_of(node) is None

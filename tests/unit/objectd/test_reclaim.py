@@ -6,7 +6,7 @@ import msgspec
 
 from core.ballot import had_by_all
 from core.limits import MIB
-from objectd import wire
+from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
@@ -23,29 +23,35 @@ async def seal(node: Node) -> None:
 
 
 async def bury(node: Node, name: bytes, clock: int) -> None:
-    frame = await node.accept(name, ballot(clock), GRAVE, flags=wire.GONE)
+    frame = await node.accept(name, ballot(clock), GRAVE, flags=wire.TOMBSTONE)
     assert frame.status == wire.OK
 
 
 async def raise_floor(node: Node, floor: bytes) -> int:
-    return (await node.call(wire.FLOOR, wire.Floor(RANGE, wire.ANY_CONFIG, floor))).status
+    return (
+        await node.call(wire.FLOOR, maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor))
+    ).status
 
 
 async def reclaim(node: Node, *names: tuple[bytes, bytes]) -> int:
-    frame = await node.call(wire.RECLAIM, wire.RowsCall(RANGE, wire.ANY_CONFIG, list(names)))
+    frame = await node.call(
+        wire.RECLAIM, maintenance_wire.RowsCall(RANGE, wire.ANY_CONFIG, list(names))
+    )
     assert frame.status == wire.OK
-    return wire.decode_count(frame.body)
+    return maintenance_wire.decode_count(frame.body)
 
 
 async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes, bytes]]:
-    frame = await node.call(wire.TOMBSTONES, wire.TombstonesCall(RANGE, wire.ANY_CONFIG, b"", upto))
-    return wire.decode_tombstones(frame.body).rows
+    frame = await node.call(
+        wire.TOMBSTONES, maintenance_wire.TombstonesCall(RANGE, wire.ANY_CONFIG, b"", upto)
+    )
+    return maintenance_wire.decode_tombstones(frame.body).rows
 
 
 async def chosen(node: Node, name: bytes, clock: int, *, gone: bool, floor: bytes = b"") -> int:
     """Send a chosen record, as repair does, and return the status."""
     parts = GRAVE if gone else body_parts(clock)
-    flags = wire.GONE if gone else wire.LIVE
+    flags = wire.TOMBSTONE if gone else wire.LIVE
     head, body = node.accept_call(name, ballot(clock), parts, flags=flags)
     call = msgspec.structs.replace(head, chosen=True, floor=floor)
     return (await node.call(wire.ACCEPT, call, body)).status
@@ -59,7 +65,7 @@ def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
         assert await raise_floor(node, ballot(now)) == wire.OK
         for clock, status in ((now - 9, wire.OK), (now, wire.OK), (now + 1, wire.FAILED)):
             floor = had_by_all(ballot(clock))
-            call = wire.Floor(RANGE, wire.ANY_CONFIG, floor, floor)
+            call = maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor, floor)
             assert (await node.call(wire.FLOOR, call)).status == status
             assert bool(node.device.state.doubt) == (status != wire.OK)
 
@@ -83,15 +89,15 @@ def test_nothing_at_or_below_the_floor_is_promised_or_accepted() -> None:
                     await node.accept(b"n", ballot(clock), body_parts(1)),
                 ):
                     assert frame.status == wire.REFUSED
-                    assert wire.decode_refusal(frame.head).ballot >= ballot(now)
-            replica_state = wire.decode_held((await node.read(b"n")).head)
+                    assert wire.decode_rejection(frame.head).ballot >= ballot(now)
+            replica_state = wire.decode_replica_state((await node.read(b"n")).head)
             assert replica_state.floor == ballot(now)
             await node.restart(power_loss=power_loss)
         above = ballot(now + 10**7)
-        promised = wire.decode_held((await node.prepare(b"n", above)).head)
+        promised = wire.decode_replica_state((await node.prepare(b"n", above)).head)
         assert promised.floor == ballot(now)
         assert (await node.accept(b"n", above, body_parts(1))).status == wire.OK
-        assert wire.decode_held((await node.read(b"n")).head).floor == ballot(now)
+        assert wire.decode_replica_state((await node.read(b"n")).head).floor == ballot(now)
 
     on_node(work)
 
@@ -130,15 +136,16 @@ def test_only_exact_tombstones_below_the_floor_are_reclaimed() -> None:
         assert await reclaim(node, *others) == 0
         assert node.device.log.position == position
         holds = await node.call(
-            wire.HOLDS, wire.RowsCall(RANGE, wire.ANY_CONFIG, [*others, (b"dead", ballot(5))])
+            wire.HOLDS,
+            maintenance_wire.RowsCall(RANGE, wire.ANY_CONFIG, [*others, (b"dead", ballot(5))]),
         )
-        assert wire.decode_have(holds.body) == [False, False, True, False, True]
+        assert maintenance_wire.decode_have(holds.body) == [False, False, True, False, True]
         assert await tombstones(node, ballot(6)) == [(b"dead", ballot(5))]
         assert await reclaim(node, (b"dead", ballot(5))) == 1
         assert await tombstones(node) == [(b"newer", ballot(7))]
         assert await node.names() == ["live"]
         stats = node.device.stats(RANGE)
-        assert (stats.live_count, stats.held) == (1, 2)
+        assert (stats.live_count, stats.stored_count) == (1, 2)
 
     on_node(work)
 
@@ -209,14 +216,14 @@ def test_tombstone_listing_is_paged() -> None:
         names = [b"%05d" % number for number in range(6000)] + [b"n" * 900, b"n" * 900 + b"x"]
         answers: list[OSError | None] = []
         for name in names:
-            head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.GONE)
+            head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.TOMBSTONE)
             node.device.write_register(head, body, answers.append)
         await node.device.log.idle()
         listed, after = [], b""
         pages = 0
         while pages == 0 or after:
-            call = wire.TombstonesCall(RANGE, wire.ANY_CONFIG, after, ballot(5))
-            page = wire.decode_tombstones((await node.call(wire.TOMBSTONES, call)).body)
+            call = maintenance_wire.TombstonesCall(RANGE, wire.ANY_CONFIG, after, ballot(5))
+            page = maintenance_wire.decode_tombstones((await node.call(wire.TOMBSTONES, call)).body)
             listed += [name for name, _ in page.rows]
             after = page.after
             pages += 1

@@ -17,7 +17,8 @@ from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
-from proxy.encryption.store import EncryptedStore, SseParameters
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
 from store.cluster_store import ClusterStore
 from store.record import PARTS, UPLOADS, BodyDigest, Draft, ObjectName, PartMark, StoredObject
 from tests.support.local_cluster import LocalCluster
@@ -266,7 +267,7 @@ async def forge(below: ClusterStore, target: ObjectName, record: Any, inline: by
     from store import names
 
     entry = names.object_entry(record, inline)
-    await below._mutate(target, lambda _: entry)
+    await below.records.mutate(target, lambda _: entry)
 
 
 @pytest.mark.parametrize("size", [SMALL, MIDDLE])
@@ -290,7 +291,7 @@ def test_truncated_or_reordered_layout_is_rejected(on_cluster) -> None:
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await upload(store, [text(MIDDLE), text(MIDDLE)])
         raw_object = await below.get_object(where("big"))
-        sealed = envelope.seal_of(raw_object.record.attributes)
+        sealed = envelope.envelope_of(raw_object.record.attributes)
         assert sealed is not None
         first, other = raw_object.record.manifest
         for extents, salts, runs in (
