@@ -1,31 +1,32 @@
 """Server actions API (`/servers/{id}/action`).
 
-Covers power, lock, rescue, rebuild, images, security groups and state resets.
+Covers power, lock, rescue, rebuild, consoles and state resets. The route also dispatches to the
+handlers in `image_actions`, `move_actions` and `network_actions`.
 """
 
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import quote
 
 from computed import states
 from computed.access import get_authorized_server, policy_target
 from computed.api import server_schemas
+from computed.api.image_actions import ImageActions
 from computed.api.move_actions import Moves
+from computed.api.network_actions import NetworkActions
 from computed.api.paths import both
-from computed.api.schemas import any_address, empty, integer, name
-from computed.api.schemas import metadata as metadata_shape
+from computed.api.schemas import empty, integer
 from computed.api.server_view import view
 from computed.api.servers import begin_delete, plain
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
-from computed.db import consoles, quotas, servers
+from computed.db import consoles, servers
 from computed.db.servers import ActionStart
-from computed.fault import error_message, not_built
+from computed.fault import not_built
 from computed.guest import drive_secrets, image_properties
-from computed.jobs import images, move, power, quiesce, rescue_rebuild
-from computed.jobs.devices import ports_of, rename_ports
+from computed.jobs import images, move, power, rescue_rebuild
+from computed.jobs.devices import rename_ports
 from computed.service import Service
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
@@ -33,29 +34,16 @@ from core.api.fault import Fault, bad_request, conflict
 from core.api.microversion import Version
 from core.api.route import Route
 from core.api.schema import Check, ObjectSchema, any_object, choice, nullable, text
-from core.errors import Conflict, NotFound, Refused, RingstackError
+from core.errors import Refused, RingstackError
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-IMAGE_S = 3600
-CREATE_IMAGE = ObjectSchema({"name": text(1, 255), "metadata": any_object}, ["name"], more=False)
-BACKUP = ObjectSchema(
-    {
-        "name": name,
-        "backup_type": text(),
-        "rotation": integer(0),
-        "metadata": any_object,
-    },
-    ["name", "backup_type", "rotation"],
-    more=False,
-)
 REBOOT = ObjectSchema(
     {"type": choice("HARD", "Hard", "hard", "SOFT", "Soft", "soft")}, ["type"], more=False
 )
 RESCUE = ObjectSchema({"adminPass": text(0, 255), "rescue_image_ref": text(0, 512)}, more=False)
-GROUP = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
 STATE = ObjectSchema({"state": choice("active", "error")}, ["state"], more=False)
 PASSWORD = ObjectSchema({"adminPass": text(0, 255)}, ["adminPass"], more=False)
 LOCK = nullable(ObjectSchema({"locked_reason": text(1, 255)}, more=False))
@@ -77,10 +65,6 @@ POWER: dict[str, tuple[str, str, str, str]] = {
     "resume": ("os-suspend-server:resume", "resume", RUNNING, ""),
 }
 STOP_S = 180
-FLOATING = ObjectSchema(
-    {"address": any_address, "fixed_address": any_address}, ["address"], more=False
-)
-FLOATING_UNTIL = (2, 43)
 
 
 class ServerActions:
@@ -98,15 +82,9 @@ class ServerActions:
             ("rescue", "os-rescue", self.rescue, 200, nullable(RESCUE)),
             ("unrescue", "os-unrescue", self.unrescue, 202, empty),
             ("rebuild", "servers:rebuild", self.rebuild, 202, any_object),
-            ("createImage", "servers:create_image", self.create_image, 202, CREATE_IMAGE),
-            ("createBackup", "os-create-backup", self.backup, 202, BACKUP),
             ("forceDelete", "os-deferred-delete:force", self.force_delete, 202, empty),
             ("restore", "os-deferred-delete:restore", self.restore, 202, empty),
             ("os-resetState", "os-admin-actions:reset_state", self.reset_state, 202, STATE),
-            ("addSecurityGroup", "os-security-groups:add", self.add_group, 202, GROUP),
-            ("removeSecurityGroup", "os-security-groups:remove", self.remove_group, 202, GROUP),
-            ("addFloatingIp", "os-floating-ips:add", self.add_floating, 202, FLOATING),
-            ("removeFloatingIp", "os-floating-ips:remove", self.remove_floating, 202, FLOATING),
             ("changePassword", "os-admin-password", self.change_password, 202, PASSWORD),
             ("os-getConsoleOutput", "os-console-output", self.output, 200, OUTPUT),
             ("trigger_crash_dump", "servers:trigger_crash_dump", self.crash_dump, 202, empty),
@@ -127,6 +105,8 @@ class ServerActions:
             Action(key, f"{API}os-remote-consoles", self.console, 200, any_object)
             for key in CONSOLE_TYPES
         ]
+        actions += ImageActions(self._service).actions()
+        actions += NetworkActions(self._service).actions()
         actions += Moves(self._service).actions()
         return both([Actions("POST", "/servers/{server_id}/action", actions).route])
 
@@ -362,133 +342,6 @@ class ServerActions:
         del row
         return columns
 
-    async def create_image(self, call: ApiRequest) -> ApiResponse:
-        """Create an image of the server's disk."""
-        fields = call.body["createImage"]
-        metadata = fields.get("metadata") or {}
-        if not fields["name"].strip():
-            raise bad_request("Invalid input for field 'name'")
-        async with self._database.write() as db:
-            row = await self._row(db, call, locked=True)
-            await quotas.check_items(db, row["project_id"], "metadata_items", len(metadata))
-            metadata_shape(metadata, "metadata")
-            servers.check(row, "createImage")
-            quiesce.check_possible(row)
-            work, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
-            if not row["image_id"]:
-                call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
-                work = "server.volumes_image"
-                image_metadata, job_params["snapshot_ids"] = await self._snapshots(
-                    db, call, row, fields["name"]
-                )
-                metadata = {**metadata, **image_metadata}
-            image_id = await create_request.queued_image(
-                db, self._service, call, row, fields["name"], metadata
-            )
-            doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
-            await servers.begin(
-                db, self._service, call, row, doing, image_id=image_id, **job_params
-            )
-        self._service.wake()
-        where = ("Location", call.url("images", image_id))
-        if call.microversion >= (2, 45):
-            return ApiResponse({"image_id": image_id}, 202)
-        return ApiResponse(None, 202, (where,))
-
-    async def _snapshots(
-        self, db: Connection, call: ApiRequest, row: Row, name_: str
-    ) -> tuple[dict[str, str], list[str]]:
-        """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
-
-        Raises:
-            Fault: 403 if the snapshot quota is exceeded.
-        """
-        try:
-            return await images.of_volumes(db, self._service, call, row, name_)
-        except Refused as error:
-            raise Fault(403, error.message) from None
-
-    async def backup(self, call: ApiRequest) -> ApiResponse:
-        """Create a backup image, keeping only the newest `rotation` backups of its type."""
-        fields = call.body["createBackup"]
-        notes = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
-        metadata_shape(fields.get("metadata") or {}, "metadata")
-        async with self._database.write() as db:
-            row = await self._row(db, call)
-            await quotas.check_items(db, row["project_id"], "metadata_items", len(notes))
-            servers.check(row, "createImage")
-            if not row["image_id"]:
-                raise bad_request("Backup is not supported for volume-backed instances.")
-            quiesce.check_possible(row)
-            image_id = await create_request.queued_image(
-                db, self._service, call, row, fields["name"], notes, kind="backup"
-            )
-            doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
-            retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
-            backup_row = {
-                "id": image_id,
-                "server_id": row["id"],
-                "project_id": call.identity.project_id,
-                "kind": fields["backup_type"],
-                "created_us": self._service.now_us(),
-            }
-            await rows.insert(db, servers.BACKUPS, backup_row)
-            parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
-            await servers.begin(db, self._service, call, row, doing, **parameters)
-        self._service.wake()
-        if call.microversion >= (2, 45):
-            return ApiResponse({"image_id": image_id}, 202)
-        return ApiResponse(None, 202, (("Location", call.url("images", image_id)),))
-
-    async def add_floating(self, call: ApiRequest) -> None:
-        """Associate a floating IP with one of the server's ports (up to 2.43)."""
-        fields = call.body["addFloatingIp"]
-        row, floating = await self._floating(call, fields["address"])
-        if floating is None:
-            raise Fault(404, "floating IP not found")
-        async with self._database.read() as db:
-            nics = await servers.nics_of(db, row["id"])
-        fixed_address = fields.get("fixed_address")
-        for nic in nics:
-            inside = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
-            inside = [
-                address
-                for address in inside
-                if ":" not in address and fixed_address in {None, address}
-            ]
-            if nic["port_id"] and inside:
-                change = {"port_id": nic["port_id"], "fixed_ip_address": inside[0]}
-                await self._lead(call, floating, change)
-                return
-        raise bad_request("No fixed IP addresses available: unable to associate floating IP.")
-
-    async def remove_floating(self, call: ApiRequest) -> None:
-        """Disassociate a floating IP from the server."""
-        row, floating = await self._floating(call, call.body["removeFloatingIp"]["address"])
-        if floating is None:
-            raise Fault(404, "floating IP not found")
-        async with self._database.read() as db:
-            ports = {nic["port_id"] for nic in await servers.nics_of(db, row["id"])}
-        if floating.get("port_id") not in ports:
-            raise conflict(f"Floating IP is not associated with instance {row['id']}")
-        await self._lead(call, floating, {"port_id": None})
-
-    async def _floating(self, call: ApiRequest, address: str) -> tuple[Row, Row | None]:
-        if call.microversion > FLOATING_UNTIL:
-            raise Fault(404, "The action is not available in this API microversion.")
-        async with self._database.read() as db:
-            row = await self._row(db, call, locked=True)
-        path = f"/network/v2.0/floatingips?floating_ip_address={quote(address)}"
-        status, body = await self._service.apps.ask(call, "GET", path)
-        floating_ips = body["floatingips"] if status == 200 else []
-        return row, floating_ips[0] if floating_ips else None
-
-    async def _lead(self, call: ApiRequest, floating: Row, change: Row) -> None:
-        path = f"/network/v2.0/floatingips/{floating['id']}"
-        status, body = await self._service.apps.ask(call, "PUT", path, {"floatingip": change})
-        if status >= 300:
-            raise bad_request(f"Unable to associate floating IP: {error_message(body)}")
-
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete the server like a normal delete, since there is no soft delete."""
         async with self._database.write() as db:
@@ -545,53 +398,6 @@ class ServerActions:
             await self._row(db, call)
         if call.microversion >= (2, 93):
             raise Fault(410, "The action was removed in this API microversion.")
-
-    async def add_group(self, call: ApiRequest) -> None:
-        """Add a security group to the server's ports."""
-        await self._change_groups(call, "addSecurityGroup", add=True)
-
-    async def remove_group(self, call: ApiRequest) -> None:
-        """Remove a security group from the server's ports."""
-        await self._change_groups(call, "removeSecurityGroup", add=False)
-
-    async def _change_groups(self, call: ApiRequest, key: str, *, add: bool) -> None:
-        """Update the groups of all the server's ports and of the server row atomically."""
-        async with self._database.write() as db:
-            row = await self._row(db, call, locked=True)
-            group_id = await self._group(db, call, call.body[key]["name"])
-            networks, service_context = self._service.networks, self._service.context()
-            remaining_group_ids, was_associated = set[str](), False
-            nics = await servers.nics_of(db, row["id"])
-            for port in (await ports_of(db, self._service, nics)).values():
-                if add and not port.addresses:
-                    raise bad_request(
-                        "Network requires port_security_enabled and subnet associated."
-                    )
-                was_associated = was_associated or group_id in port.group_ids
-                left = [other_id for other_id in port.group_ids if other_id != group_id]
-                left += [group_id] if add else []
-                await networks.set_groups(db, service_context, port.id, left)
-                remaining_group_ids |= set(left)
-            if not add and not was_associated:
-                raise Fault(
-                    404, f"Security group {group_id} not associated with the instance {row['id']}"
-                )
-            names = await networks.group_names(db, service_context, sorted(remaining_group_ids))
-            columns = {"security_groups": sorted(set(names.values()))}
-            await servers.change(db, self._service, row["id"], **columns)
-
-    async def _group(self, db: Connection, call: ApiRequest, name_or_id: str) -> str:
-        """Return the ID of the requested security group.
-
-        Raises:
-            Fault: 404 if there is no such group, or 409 if the name is ambiguous.
-        """
-        try:
-            return (await self._service.networks.group_ids(db, call, [name_or_id]))[0]
-        except NotFound as error:
-            raise Fault(404, error.message) from None
-        except Conflict as error:
-            raise conflict(error.message) from None
 
     async def change_password(self, call: ApiRequest) -> None:
         """Set the guest's administrator password through the QEMU guest agent.

@@ -7,7 +7,6 @@ from tests.tidy.source import modules
 MAX_LINES = 600
 # These modules are waiting to be split. Entries may be removed but not added.
 OVERSIZED = {
-    "computed/api/server_actions.py",
     "objectd/device.py",
     "objectd/rpc/server.py",
     "objectd/wire.py",

@@ -1,0 +1,129 @@
+"""Server actions that create an image of a server: `createImage` and `createBackup`."""
+
+from __future__ import annotations
+
+from computed.access import get_authorized_server, policy_target
+from computed.api.schemas import integer, name
+from computed.api.schemas import metadata as metadata_shape
+from computed.create import request as create_request
+from computed.db import quotas, servers
+from computed.db.servers import ActionStart
+from computed.jobs import images, quiesce
+from computed.service import Service
+from core.api.action import Action
+from core.api.call import ApiRequest, ApiResponse
+from core.api.fault import Fault, bad_request
+from core.api.schema import ObjectSchema, any_object, text
+from core.errors import Refused
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+
+API = "os_compute_api:"
+IMAGE_S = 3600
+CREATE_IMAGE = ObjectSchema({"name": text(1, 255), "metadata": any_object}, ["name"], more=False)
+BACKUP = ObjectSchema(
+    {
+        "name": name,
+        "backup_type": text(),
+        "rotation": integer(0),
+        "metadata": any_object,
+    },
+    ["name", "backup_type", "rotation"],
+    more=False,
+)
+
+
+class ImageActions:
+    """Handlers for the actions that create snapshot and backup images."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+
+    def actions(self) -> list[Action]:
+        return [
+            Action(
+                "createImage", f"{API}servers:create_image", self.create_image, 202, CREATE_IMAGE
+            ),
+            Action("createBackup", f"{API}os-create-backup", self.backup, 202, BACKUP),
+        ]
+
+    async def create_image(self, call: ApiRequest) -> ApiResponse:
+        """Create an image of the server's disk."""
+        fields = call.body["createImage"]
+        metadata = fields.get("metadata") or {}
+        if not fields["name"].strip():
+            raise bad_request("Invalid input for field 'name'")
+        async with self._database.write() as db:
+            row = await get_authorized_server(db, call)
+            await quotas.check_items(db, row["project_id"], "metadata_items", len(metadata))
+            metadata_shape(metadata, "metadata")
+            servers.check(row, "createImage")
+            quiesce.check_possible(row)
+            work, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
+            if not row["image_id"]:
+                call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
+                work = "server.volumes_image"
+                image_metadata, job_params["snapshot_ids"] = await self._snapshot_volumes(
+                    db, call, row, fields["name"]
+                )
+                metadata = {**metadata, **image_metadata}
+            image_id = await create_request.queued_image(
+                db, self._service, call, row, fields["name"], metadata
+            )
+            doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
+            await servers.begin(
+                db, self._service, call, row, doing, image_id=image_id, **job_params
+            )
+        self._service.wake()
+        where = ("Location", call.url("images", image_id))
+        if call.microversion >= (2, 45):
+            return ApiResponse({"image_id": image_id}, 202)
+        return ApiResponse(None, 202, (where,))
+
+    async def _snapshot_volumes(
+        self, db: Connection, call: ApiRequest, row: Row, name_: str
+    ) -> tuple[dict[str, str], list[str]]:
+        """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
+
+        Raises:
+            Fault: 403 if the snapshot quota is exceeded.
+        """
+        try:
+            return await images.of_volumes(db, self._service, call, row, name_)
+        except Refused as error:
+            raise Fault(403, error.message) from None
+
+    async def backup(self, call: ApiRequest) -> ApiResponse:
+        """Create a backup image, keeping only the newest `rotation` backups of its type."""
+        fields = call.body["createBackup"]
+        notes = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
+        metadata_shape(fields.get("metadata") or {}, "metadata")
+        async with self._database.write() as db:
+            row = await get_authorized_server(db, call)
+            servers.check_unlocked(call, row)
+            await quotas.check_items(db, row["project_id"], "metadata_items", len(notes))
+            servers.check(row, "createImage")
+            if not row["image_id"]:
+                raise bad_request("Backup is not supported for volume-backed instances.")
+            quiesce.check_possible(row)
+            image_id = await create_request.queued_image(
+                db, self._service, call, row, fields["name"], notes, kind="backup"
+            )
+            doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
+            retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
+            backup_row = {
+                "id": image_id,
+                "server_id": row["id"],
+                "project_id": call.identity.project_id,
+                "kind": fields["backup_type"],
+                "created_us": self._service.now_us(),
+            }
+            await rows.insert(db, servers.BACKUPS, backup_row)
+            parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
+            await servers.begin(db, self._service, call, row, doing, **parameters)
+        self._service.wake()
+        if call.microversion >= (2, 45):
+            return ApiResponse({"image_id": image_id}, 202)
+        return ApiResponse(None, 202, (("Location", call.url("images", image_id)),))
