@@ -79,7 +79,7 @@ async def record_downtime(database: Database, env: Env) -> None:
     """
     async with database.read() as db:
         heartbeats = [
-            await db.scalar(sa.select(sa.func.max(table.c.seen_us)))
+            await db.scalar(sa.select(sa.func.max(table.c.heartbeat_us)))
             for table in (compute_hosts, NETWORK_HOSTS)
         ]
     if newest_us := max(heartbeat_us or 0 for heartbeat_us in heartbeats):

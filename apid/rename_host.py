@@ -19,7 +19,7 @@ HOST_COLUMNS = {  # The column that holds a host name, by table.
     "block_service": "host",
     "compute_host": "name",
     "compute_provider": "name",
-    "compute_told": "host",
+    "compute_sent_state": "host",
     **dict.fromkeys(
         (
             f"network_{suffix}"

@@ -91,7 +91,7 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
         "group_id": None,
         "vm_state": "active",
         "task_state": None,
-        "seen_power": "running",
+        "observed_power": "running",
         "power": "running",
         "host": host,
         "image_id": "i" * 32,
@@ -115,7 +115,7 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
         await insert(db, flavors.TABLE, flavor)
         for number in range(host_count):
             await hosts.record_heartbeat(db, service, f"host-{number:04}", capacity)
-        await db.execute(hosts.TABLE.update().values(seen_us=service.now_us() + 10**10))
+        await db.execute(hosts.TABLE.update().values(heartbeat_us=service.now_us() + 10**10))
     async with service.database.read() as db:
         ids = [row["id"] for row in await hosts.everyone(db)]
     for start in range(0, server_count, BATCH):

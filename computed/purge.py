@@ -37,5 +37,5 @@ async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
     for start in range(0, len(expired_ids), AT_ONCE):
         ids = expired_ids[start : start + AT_ONCE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))
-        await rows.delete(db, tables.verdict, tables.verdict.c.id.in_(ids))
+        await rows.delete(db, tables.scheduling_result, tables.scheduling_result.c.id.in_(ids))
         await rows.delete(db, table, table.c.id.in_(ids))

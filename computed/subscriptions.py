@@ -66,7 +66,7 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
         )
         owner = service.context(row["project_id"], row["user_id"])
         doing = ActionStart("extend_volume", "disk.grow", row["task_state"])
-        number = columns["order_number"]
+        number = columns["command_number"]
         await servers.begin(db, service, owner, row, doing, columns, number=number)
         after_commit(db, "compute", service.wake)
 

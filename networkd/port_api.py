@@ -295,16 +295,16 @@ class PortAPI:
             if let_go:
                 await quarantine.lift(db, row)
 
-    async def remove_retained(self, db: Connection, host: str, thing_id: str) -> None:
+    async def remove_retained(self, db: Connection, host: str, resource_id: str) -> None:
         """Order a host to remove a retained port or router that the database lacks.
 
         Raises:
             Conflict: The port or router exists in the database.
         """
         for table in (ports.TABLE, router.router):
-            if await rows.by_id(db, table, thing_id) is not None:
-                raise in_use("PortInUse", f"{thing_id} is there.")
-        await sent_state.remember(db, host, [thing_id])
+            if await rows.by_id(db, table, resource_id) is not None:
+                raise in_use("PortInUse", f"{resource_id} is there.")
+        await sent_state.remember(db, host, [resource_id])
         await self._service.changes.add(db, [host])
 
     async def set_groups(

@@ -13,13 +13,12 @@ Facts = Mapping[str, Iterable[tuple[object, ...]]]
 
 JOB = "id, kind, subject_id, parameters, lease_us, deadline_us"
 COLUMNS: Mapping[str, str] = {
-    "compute_server": """id, name, vm_state, task_state, host, old_host, old_flavor, seen_power,
-        seen, seen_fault,
-        present, updated_us, deleted_us""",
+    "compute_server": """id, name, vm_state, task_state, host, old_host, old_flavor,
+        observed_power, observed, observed_fault, present, updated_us, deleted_us""",
     "compute_disk": "id, server_id, volume_id, attachment_id, device, plugged, boot_index, hidden",
     "compute_nic": "id, server_id, port_id, mac, addresses",
-    "compute_host": "id, name, seen_us, strangers",
-    "compute_told": "host, server_id",
+    "compute_host": "id, name, heartbeat_us, unknown_guests",
+    "compute_sent_state": "host, server_id",
     "compute_migration": "id, server_id",
     "compute_inventory": "id, provider_id, resource_class, used",
     "compute_allocation": "consumer_id, provider_id, resource_class, used",
@@ -40,7 +39,7 @@ COLUMNS: Mapping[str, str] = {
     "network_address": "port_id, address",
     "network_floatingip": "id, floating_ip_address, floating_port_id, port_id",
     "network_router": "id",
-    "network_host": "host, kept",
+    "network_host": "host, retained",
 }
 
 SEEN: Mapping[str, str] = {

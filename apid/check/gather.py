@@ -87,8 +87,8 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
     up: list[Values] = []
     machines: list[Values] = []
     plugged: list[Values] = []
-    for _, name, seen_us, unknown_guests in facts["compute_host"]:
-        if now_us - int(str(seen_us)) < DOWN_AFTER_US:
+    for _, name, heartbeat_us, unknown_guests in facts["compute_host"]:
+        if now_us - int(str(heartbeat_us)) < DOWN_AFTER_US:
             up.append((name,))
             machines += [
                 (server_id, name, "") for server_id in msgspec.json.decode(str(unknown_guests))
@@ -98,10 +98,14 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
     columns = [column.strip() for column in COLUMNS["compute_server"].split(",")]
     for row in facts["compute_server"]:
         server = dict(zip(columns, row, strict=True))
-        if server["deleted_us"] or (server["host"],) not in up or server["seen_power"] == "absent":
+        if (
+            server["deleted_us"]
+            or (server["host"],) not in up
+            or server["observed_power"] == "absent"
+        ):
             continue
-        machines.append((server["id"], server["host"], server["seen_power"]))
-        devices = msgspec.json.decode(str(server["seen"])) or {}
+        machines.append((server["id"], server["host"], server["observed_power"]))
+        devices = msgspec.json.decode(str(server["observed"])) or {}
         plugged += [
             (server["id"], server["host"], device_id)
             for kind in ("disks", "interfaces")

@@ -267,7 +267,7 @@ INTERFACES: Mapping[str, Rule] = {
         "host {host} has a port or router {id} that is not in the database",
         """SELECT DISTINCT host, iif(owner LIKE 'network:%', device_id, port_id) AS id FROM (
             SELECT host, key AS port_id, json_extract(value, '$.owner') AS owner,
-            json_extract(value, '$.device_id') AS device_id FROM network_host, json_each(kept))
+            json_extract(value, '$.device_id') AS device_id FROM network_host, json_each(retained))
         WHERE owner != 'network:dhcp' AND port_id NOT IN (SELECT id FROM network_port)""",
         "the host removes it",
         asked=True,
@@ -305,7 +305,8 @@ HOSTS: Mapping[str, Rule] = {
     "machine-missing": Rule(
         "server {name} ({id}) is {vm_state} on host {host}, but the host does not have its "
         "guest{fault}",
-        """SELECT id, name, vm_state, host, iif(seen_fault = '', '', ': ' || seen_fault) AS fault
+        """SELECT id, name, vm_state, host,
+        iif(observed_fault = '', '', ': ' || observed_fault) AS fault
         FROM server
         WHERE vm_state IN ('active', 'stopped', 'paused') AND host IN (SELECT name FROM seen.host)
         AND (id, host) NOT IN (SELECT server_id, host FROM seen.machine)""",
@@ -326,7 +327,7 @@ HOSTS: Mapping[str, Rule] = {
     "machine-not-removed": Rule(
         "host {host} has not completed the requested removal of the guest of server {name} "
         "({server_id})",
-        """SELECT t.server_id, t.host, s.name FROM seen.now, compute_told t
+        """SELECT t.server_id, t.host, s.name FROM seen.now, compute_sent_state t
         JOIN compute_server s ON s.id = t.server_id
         WHERE t.host IN (SELECT name FROM seen.host) AND s.updated_us < us - 120000000
         AND (s.deleted_us > 0 OR t.host NOT IN (coalesce(s.host, ''), coalesce(s.old_host, '')))""",

@@ -59,9 +59,12 @@ async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
 
 
 def opened(vault: Vault, row: Row) -> Row:
-    """Return the row with a decrypted `blob` instead of `sealed`."""
-    blob = vault.open(row["id"], row["sealed"])
-    return {**{name: row[name] for name in row if name not in {"sealed", "lookup"}}, "blob": blob}
+    """Return the row with a decrypted `blob` instead of `encrypted_blob`."""
+    blob = vault.open(row["id"], row["encrypted_blob"])
+    return {
+        **{name: row[name] for name in row if name not in {"encrypted_blob", "lookup"}},
+        "blob": blob,
+    }
 
 
 async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
@@ -143,7 +146,7 @@ async def _sealed(db: Connection, vault: Vault, row: Row) -> Row:
             if other["id"] != row["id"]:
                 raise conflict("Conflict occurred attempting to store credential - it exists.")
     columns = {name: value for name, value in row.items() if name != "blob"}
-    return {**columns, "sealed": vault.seal(row["id"], row["blob"]), "lookup": lookup}
+    return {**columns, "encrypted_blob": vault.seal(row["id"], row["blob"]), "lookup": lookup}
 
 
 async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:

@@ -17,6 +17,6 @@ credential = sa.Table(
     text_column("project_id", nullable=True, index=True),
     text_column("type", NAME_CHARS),
     text_column("lookup", nullable=True, unique=True),
-    sa.Column("sealed", sa.LargeBinary, nullable=False),
+    sa.Column("encrypted_blob", sa.LargeBinary, nullable=False),
     object_column("extra"),
 )

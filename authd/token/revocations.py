@@ -34,7 +34,7 @@ AFTER = (  # Runs after each transaction.
 async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = "") -> None:
     """Revoke the tokens with this kind and key that were issued up to `until_us`."""
     assert kind in KINDS
-    row = {"kind": kind, "key": key, "until_us": until_us, "whole": parent}
+    row = {"kind": kind, "key": key, "until_us": until_us, "parent": parent}
     await rows.insert(db, revocation, row)
 
 
@@ -46,9 +46,9 @@ async def add_part(db: Connection, parent: Mark, kind: str, key: str, until_us: 
     parent.
     """
     name = "/".join(parent)
-    if await rows.count(db, revocation, revocation.c.whole == name) >= PARTS_MAX:
+    if await rows.count(db, revocation, revocation.c.parent == name) >= PARTS_MAX:
         same = (revocation.c.kind == parent[0], revocation.c.key == parent[1])
-        await rows.delete(db, revocation, revocation.c.whole == name, *same)
+        await rows.delete(db, revocation, revocation.c.parent == name, *same)
         kind, key = parent
     await add(db, kind, key, until_us, name)
 

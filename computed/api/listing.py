@@ -50,7 +50,7 @@ SORTS = {
     "locked": "locked",
     "locked_by": "locked_by",
     "node": "host",
-    "power_state": "seen_power",
+    "power_state": "observed_power",
     "progress": "progress",
     "project_id": "project_id",
     "root_device_name": "root_device",
@@ -213,7 +213,7 @@ def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.Column
         power_states = [
             word for word, no in states.POWER_NUMBERS.items() if str(no) in fields["power_state"]
         ]
-        clauses.append(TABLE.c.seen_power.in_(power_states))
+        clauses.append(TABLE.c.observed_power.in_(power_states))
     return clauses + statuses(call, fields) + times(fields)
 
 
@@ -370,7 +370,7 @@ async def addressed(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[st
 SHOWN = [
     column
     for column in TABLE.c
-    if column.name not in {"files", "hints", "old_flavor", "orders", "rescue", "seen"}
+    if column.name not in {"files", "hints", "old_flavor", "commands", "rescue", "observed"}
 ]
 BRIEF = [TABLE.c.id, TABLE.c.name]
 

@@ -253,8 +253,8 @@ class Moves:
         moved = {
             "host": verdict.host.name,
             "availability_zone": verdict.host.zone,
-            "seen_power": "absent",
-            "seen": {"disks": [], "interfaces": []},
+            "observed_power": "absent",
+            "observed": {"disks": [], "interfaces": []},
             "present": False,
         }
         power_on = row["vm_state"] != states.STOPPED and call.microversion < (2, 95)
@@ -328,8 +328,8 @@ class Moves:
                 "host": verdict.host.name,
                 "availability_zone": verdict.host.zone,
                 "pinned_zone": row["pinned_zone"],
-                "seen_power": "absent",
-                "seen": {"disks": [], "interfaces": []},
+                "observed_power": "absent",
+                "observed": {"disks": [], "interfaces": []},
             }
             doing = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_S)
             image_id = row["hints"].get("shelved_image", "")

@@ -139,7 +139,7 @@ class ServerActions:
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
         action_name = action.removesuffix("_hard")
         doing = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
-        number = columns["order_number"] if order else 0
+        number = columns["command_number"] if order else 0
         await servers.begin(db, self._service, call, row, doing, columns, power=goal, number=number)
 
     async def reboot(self, call: ApiRequest) -> None:

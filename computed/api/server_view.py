@@ -173,7 +173,7 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "OS-SRV-USG:terminated_at": precise(row["terminated_us"]),
         "OS-EXT-STS:task_state": row["task_state"],
         "OS-EXT-STS:vm_state": row["vm_state"],
-        "OS-EXT-STS:power_state": states.POWER_NUMBERS[row["seen_power"]],
+        "OS-EXT-STS:power_state": states.POWER_NUMBERS[row["observed_power"]],
         "os-extended-volumes:volumes_attached": render_attached_volumes(call, disks),
     }
     if status in IN_PROGRESS:

@@ -92,7 +92,7 @@ class Services:
             "id": row["service_id"] if new else row["number"],
             "state": row["state"],
             "status": "disabled" if row["disabled"] else "enabled",
-            "updated_at": precise(row["seen_us"]),
+            "updated_at": precise(row["heartbeat_us"]),
             "zone": zone,
         }
         if version >= (2, 11):
@@ -112,7 +112,7 @@ class Services:
                     "number": 1_000_000 + number,
                     "state": "up",
                     "disabled": False,
-                    "seen_us": self._service.now_us(),
+                    "heartbeat_us": self._service.now_us(),
                     "forced_down": False,
                 }
             )
@@ -579,7 +579,7 @@ class Zones:
             inside = {
                 row["name"]: {
                     BINARY: self._entry(
-                        row["seen_us"],
+                        row["heartbeat_us"],
                         active=not row["disabled"],
                         up=hosts.alive(self._service, row),
                     )
@@ -590,5 +590,5 @@ class Zones:
             rendered.append({"zoneName": name, "zoneState": state, "hosts": inside})
         return {"availabilityZoneInfo": rendered}
 
-    def _entry(self, seen_us: int, *, active: bool, up: bool) -> dict[str, Any]:
-        return {"active": active, "available": up, "updated_at": precise(seen_us)}
+    def _entry(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:
+        return {"active": active, "available": up, "updated_at": precise(heartbeat_us)}

@@ -34,10 +34,10 @@ def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
         "network_name": "",
         "mac": "",
         "mtu": 0,
-        "asked": {},
+        "requested": {},
         "addresses": [],
         "tag": None,
-        "made": True,
+        "owns_port": True,
         "plugged": False,
         "position": 0,
         "created_us": service.now_us(),
@@ -82,7 +82,7 @@ async def nics_of(
     else:
         rows_ = await _requested_nics(db, service, call, requested, project_id)
     group_ids: list[str] = []
-    new_port_rows = [row for row in rows_ if row["made"]]
+    new_port_rows = [row for row in rows_ if row["owns_port"]]
     if new_port_rows and group_names != ["default"]:
         try:
             group_ids = await service.networks.group_ids(db, call, group_names)
@@ -90,9 +90,9 @@ async def nics_of(
             raise bad_request(error.message) from None
     for position, row in enumerate(rows_):
         row["position"] = position
-        if row["made"]:
+        if row["owns_port"]:
             maker = "" if is_admin(call) else call.identity.user_id
-            row["asked"] = {**row["asked"], "group_ids": group_ids, "user_id": maker}
+            row["requested"] = {**row["requested"], "group_ids": group_ids, "user_id": maker}
     return Nics(rows_)
 
 
@@ -122,7 +122,7 @@ async def _requested_nics(
         network_columns = {"network_name": network.name, "mtu": network.mtu}
         nic_rows.append(
             nic_row(
-                service, network.id, **network_columns, asked=port_request, tag=entry.get("tag")
+                service, network.id, **network_columns, requested=port_request, tag=entry.get("tag")
             )
         )
     ports = [row["port_id"] for row in nic_rows if row["port_id"]]
@@ -191,7 +191,7 @@ async def port_row(
         "port_id": port.id,
         "mac": port.mac,
     }
-    return nic_row(service, port.network_id, **columns, made=False, tag=tag)
+    return nic_row(service, port.network_id, **columns, owns_port=False, tag=tag)
 
 
 async def default_network(service: Service, call: ApiRequest) -> str:

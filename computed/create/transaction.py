@@ -172,7 +172,7 @@ async def _resolve_references(
     nics = await nic_request.nics_of(db, service, call, fields, groups, project_id=project_id)
     if most > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
-    if most > 1 and any(row["port_id"] or row["asked"].get("address") for row in nics.rows):
+    if most > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics.rows):
         raise bad_request("Unable to launch multiple instances with a single configured port ID.")
     return CreateRequest(
         fields, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most
@@ -260,14 +260,14 @@ def server_row(
         "vm_state": states.BUILDING,
         "task_state": "scheduling",
         "power": STOPPED,
-        "orders": [],
-        "order_number": 0,
+        "commands": [],
+        "command_number": 0,
         "present": False,
-        "seen_power": ABSENT,
-        "seen_order": 0,
-        "seen": {"disks": [], "interfaces": []},
-        "seen_fault": "",
-        "seen_vnc": 0,
+        "observed_power": ABSENT,
+        "observed_command": 0,
+        "observed": {"disks": [], "interfaces": []},
+        "observed_fault": "",
+        "observed_vnc": 0,
         "image_id": root_image_id(resolved),
         "image": resolved.origin,
         "flavor": flavors.frozen(resolved.flavor),

@@ -32,7 +32,7 @@ RESERVED_MB = 512
 
 def alive(service: Service, row: Row) -> bool:
     """Return True if a host has a recent heartbeat and no operator has forced it down."""
-    return not row["forced_down"] and heartbeat_age_us(service, row["seen_us"]) < DOWN_AFTER_US
+    return not row["forced_down"] and heartbeat_age_us(service, row["heartbeat_us"]) < DOWN_AFTER_US
 
 
 def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
@@ -60,7 +60,7 @@ async def everyone(db: Connection) -> list[Row]:
 
 async def signs(db: Connection) -> list[Row]:
     """Return only the liveness columns of all hosts, skipping the large `capacity`."""
-    columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.seen_us, TABLE.c.disabled
+    columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.heartbeat_us, TABLE.c.disabled
     return await rows.fetch_all(db, sa.select(*columns))
 
 
@@ -94,7 +94,7 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
     row = await get_by_name(db, name)
     reported = msgspec.to_builtins(capacity)
     reported["traits"] = list(reported["traits"])
-    changes = {"seen_us": now_us, "capacity": reported}
+    changes = {"heartbeat_us": now_us, "capacity": reported}
     if row is None:
         row = {
             "id": service.new_id(),
@@ -107,7 +107,7 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
             "created_us": now_us,
             "updated_us": now_us,
             "version": "",
-            "strangers": [],
+            "unknown_guests": [],
             **changes,
         }
         await rows.insert(db, TABLE, row)
@@ -225,7 +225,7 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
             host_id,
             name,
             _zone_in(by_host.get(name, ())),
-            not forced_down and outages.heartbeat_age_us(seen_us, now_us) < DOWN_AFTER_US,
+            not forced_down and outages.heartbeat_age_us(heartbeat_us, now_us) < DOWN_AFTER_US,
             not disabled,
             {
                 filters.VCPU: Inventory(*sizes[:5]) if sizes[0] is not None else filters.NOTHING,
@@ -238,7 +238,7 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
             kinds.get(host_id, ""),
             disabled_reason or "",
         )
-        for host_id, name, forced_down, seen_us, disabled, disabled_reason, *sizes in (
+        for host_id, name, forced_down, heartbeat_us, disabled, disabled_reason, *sizes in (
             await db.execute(SIGHT)
         ).all()
     ]
@@ -261,7 +261,7 @@ def _host_view_query() -> sa.Select[Any]:
         joined = joined.outerjoin(inventory_alias, same)
         columns = ("total", "used", "reserved", "allocation_ratio", "max_unit")
         sizes += [inventory_alias.c[column] for column in columns]
-    of_host = ("id", "name", "forced_down", "seen_us", "disabled", "disabled_reason")
+    of_host = ("id", "name", "forced_down", "heartbeat_us", "disabled", "disabled_reason")
     chosen = sa.select(*(TABLE.c[column] for column in of_host), *sizes)
     return chosen.select_from(joined).order_by(TABLE.c.number)
 

@@ -95,14 +95,14 @@ def power_request_columns(row: Row, power: str, order: str = "", argument: str =
     """
     columns: Row = {"power": power}
     # The host remembers completed orders even if this database was restored from an older backup.
-    number = max(row["order_number"], row["seen_order"])
-    pending = [entry for entry in row["orders"] if entry["id"] > row["seen_order"]]
+    number = max(row["command_number"], row["observed_command"])
+    pending = [entry for entry in row["commands"] if entry["id"] > row["observed_command"]]
     if power != row["power"]:  # Cancel orders that were meant for a different power state.
         pending = [entry for entry in pending if entry["kind"] == "resize_disk"]
     if order:
         number += 1
         pending.append({"id": number, "kind": order, "argument": argument})
-    return {**columns, "orders": pending, "order_number": number}
+    return {**columns, "commands": pending, "command_number": number}
 
 
 def check(row: Row, action: str) -> None:

@@ -137,7 +137,7 @@ def desired_server(facts: Facts) -> DesiredServer:
     if lacks_root(facts):
         return DesiredServer(server["id"], domain_of(facts), STOPPED, stop_s=0)
     orders = tuple(
-        Order(order["id"], order["kind"], order.get("argument", "")) for order in server["orders"]
+        Order(order["id"], order["kind"], order.get("argument", "")) for order in server["commands"]
     )
     hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
     return DesiredServer(
@@ -179,7 +179,7 @@ async def of_host(db: Connection, service: Service, host: str) -> DesiredHostSta
             sent.pop(row["id"], None)  # Otherwise the server would be removed.
     told_of = sent_state.with_removals(desired, sent)
     version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
-    done = {row["id"]: row["seen_order"] for row in server_rows}
+    done = {row["id"]: row["observed_command"] for row in server_rows}
     return DesiredHostState(
         version, host, tuple(still_open(server_state, done) for server_state in told_of)
     )

@@ -24,11 +24,11 @@ FAULT_CHARS = 1000
 def observed_columns(observed: Observed) -> Row:
     """Return the server columns that store an observation."""
     return {
-        "seen_power": observed.power,
-        "seen_order": observed.order_done,
-        "seen": {"disks": list(observed.disks), "interfaces": list(observed.interfaces)},
-        "seen_fault": observed.fault[:FAULT_CHARS],
-        "seen_vnc": observed.vnc_port,
+        "observed_power": observed.power,
+        "observed_command": observed.order_done,
+        "observed": {"disks": list(observed.disks), "interfaces": list(observed.interfaces)},
+        "observed_fault": observed.fault[:FAULT_CHARS],
+        "observed_vnc": observed.vnc_port,
     }
 
 
@@ -39,9 +39,9 @@ def turned_off(row: Row) -> Row:
     """
     if row["task_state"] or row["vm_state"] != states.ACTIVE or row["power"] != RUNNING:
         return {}
-    if row["seen_power"] != STOPPED or row["seen_order"] < row["order_number"]:
+    if row["observed_power"] != STOPPED or row["observed_command"] < row["command_number"]:
         return {}
-    return {"vm_state": states.STOPPED, "power": STOPPED, "orders": []}
+    return {"vm_state": states.STOPPED, "power": STOPPED, "commands": []}
 
 
 async def apply_report(db: Connection, service: Service, host: str, report: HostReport) -> None:
@@ -52,10 +52,10 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
     await _account(db, service, host_row, report, {row["id"] for row in server_rows})
     for row in server_rows:
         observed = observed_by_id.get(row["id"]) or Observed(
-            row["id"], ABSENT, order_done=row["seen_order"]
+            row["id"], ABSENT, order_done=row["observed_command"]
         )
         columns = observed_columns(observed)
-        columns["seen_order"] = max(columns["seen_order"], row["seen_order"])
+        columns["observed_command"] = max(columns["observed_command"], row["observed_command"])
         if any(row[name] != value for name, value in columns.items()):
             await rows.update(db, servers.TABLE, row["id"], columns)
             after_commit(db, f"server {row['id']}", partial(service.reported.wake, row["id"]))
@@ -84,9 +84,9 @@ async def _account(
     unknown_guests = sorted(
         present_ids - server_ids - (await sent_state.of_host(db, host["name"])).keys()
     )
-    if unknown_guests != host["strangers"]:
+    if unknown_guests != host["unknown_guests"]:
         log.warning("host %s has guests with no matching server: %s", host["name"], unknown_guests)
-        await rows.update(db, hosts.TABLE, host["id"], {"strangers": unknown_guests})
+        await rows.update(db, hosts.TABLE, host["id"], {"unknown_guests": unknown_guests})
 
 
 def _is_settled(host: Row, report: HostReport) -> bool:
@@ -97,14 +97,14 @@ def _is_settled(host: Row, report: HostReport) -> bool:
 async def is_due(db: Connection, service: Service, host: str, report: HostReport) -> bool:
     """Return True if a report has changes or the stored heartbeat needs refreshing."""
     row = await hosts.get_by_name(db, host)
-    if row is None or service.now_us() - row["seen_us"] > SEEN_EVERY_US:
+    if row is None or service.now_us() - row["heartbeat_us"] > SEEN_EVERY_US:
         return True
     if _is_settled(row, report):
         return True
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
     for server_row in await servers.of_host(db, host):
         observed = observed_by_id.get(server_row["id"]) or Observed(
-            server_row["id"], ABSENT, order_done=server_row["seen_order"]
+            server_row["id"], ABSENT, order_done=server_row["observed_command"]
         )
         if any(server_row[name] != value for name, value in observed_columns(observed).items()):
             return True

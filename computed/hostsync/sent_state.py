@@ -17,7 +17,7 @@ from computed.tables import host as tables
 from core.sql import rows
 from core.sql.database import Connection
 
-TABLE = tables.told
+TABLE = tables.sent_state
 Told = Mapping[str, set[str]]  # Attachment and port IDs by server ID.
 
 

@@ -36,7 +36,7 @@ async def build(service: Service, work: Row) -> Finish:
 
         await devices.connect_disks(job, row["host"], start)
         row = await job.server()
-    number = row["order_number"]
+    number = row["command_number"]
     await job.until(lambda server_row: is_on(server_row, number))
 
     async def finish(db: Connection) -> None:
@@ -54,7 +54,7 @@ async def claim_late(job: ServerJob) -> None:
     Each server uses its own transaction, to keep transactions short.
     """
     host, nics, disks = (await job.server())["host"], await job.nics(), await job.disks()
-    bound = all(nic["asked"].get("bound") == host for nic in nics)
+    bound = all(nic["requested"].get("bound") == host for nic in nics)
     if not bound or any(disk["attachment_id"] is None for disk in disks):
         async with job.writing() as db:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
@@ -66,7 +66,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None or row["deleted_us"] or row["task_state"] == "deleting":
         return
-    failure = row["seen_fault"] or reason
+    failure = row["observed_fault"] or reason
     await ended(
         job,
         db,
@@ -75,7 +75,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
         fault=fault_of(service, f"The server could not be built: {failure}"),
         present=False,
         power=STOPPED,
-        orders=[],
+        commands=[],
     )
     await servers.add_followup_job(db, service, work, "server.scrub")
 
@@ -130,7 +130,7 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
         deleted_us=now_us,
         terminated_us=now_us,
         host=None,
-        orders=[],
+        commands=[],
         # The row is kept for a month, but its secrets and bulky columns are cleared now.
         user_data=None,
         files={},

@@ -428,7 +428,7 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
         Conflict: Another server has taken the port.
         Refused: No address is available.
     """
-    port_request, binding = nic["asked"], binding_of(server)
+    port_request, binding = nic["requested"], binding_of(server)
     if nic["port_id"]:
         context = service.context()
         port = await service.networks.bind_port(db, context, nic["port_id"], binding)
@@ -455,7 +455,7 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
         "network_id": port.network_id,
         "mac": port.mac,
         "addresses": address_entries(port),
-        "asked": {**port_request, "bound": binding.host},
+        "requested": {**port_request, "bound": binding.host},
     }
     await rows.update(db, servers.NICS, nic["id"], columns)
     return port
@@ -464,7 +464,7 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
 async def bind_nics(db: Connection, service: Service, server: Row) -> None:
     """Bind all of a server's ports to its host."""
     for nic in await servers.nics_of(db, server["id"]):
-        if nic["port_id"] is None or nic["asked"].get("bound") != server["host"]:
+        if nic["port_id"] is None or nic["requested"].get("bound") != server["host"]:
             await claim_nic(db, service, server, nic)
 
 
@@ -478,13 +478,13 @@ async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -
         host_is_responsive = host is None or hosts.alive(service, host)
         # A port that has not yet moved with its server may still be in use by a guest on the old
         # host.
-        bound_to_host = nic["asked"].get("bound") == server["host"]
+        bound_to_host = nic["requested"].get("bound") == server["host"]
         is_unplugged = (
             host_is_responsive
             and bound_to_host
-            and nic["port_id"] not in server["seen"]["interfaces"]
+            and nic["port_id"] not in server["observed"]["interfaces"]
         )
-        end = service.networks.delete_port if nic["made"] else service.networks.release_port
+        end = service.networks.delete_port if nic["owns_port"] else service.networks.release_port
         await end(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 

@@ -70,7 +70,7 @@ async def attach_disk(service: Service, work: Row) -> Finish:
     await devices.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
     if row["present"]:
-        await job.until(lambda server_row: attachment_id in server_row["seen"]["disks"])
+        await job.until(lambda server_row: attachment_id in server_row["observed"]["disks"])
 
     async def finish(db: Connection) -> None:
         await devices.complete(db, service, job.server_id)
@@ -117,7 +117,7 @@ async def attach_nic(service: Service, work: Row) -> Finish:
         return _nothing
     if row["host"] and row["present"]:
         port_id = nic["port_id"]
-        await job.until(lambda server_row: port_id in server_row["seen"]["interfaces"])
+        await job.until(lambda server_row: port_id in server_row["observed"]["interfaces"])
         await job.change_nic(nic["id"], plugged=True)
     return concluding(job, row)
 
@@ -141,7 +141,8 @@ async def detach_nic(service: Service, work: Row) -> Finish:
         await job.change_nic(nic["id"], mac="")
         if row["host"] and row["present"] and port_id:
             row = await job.until(
-                lambda server_row: port_id not in server_row["seen"]["interfaces"], or_silent=True
+                lambda server_row: port_id not in server_row["observed"]["interfaces"],
+                or_silent=True,
             )
         async with job.writing() as db:
             await devices.release_nic(db, service, row, nic)
@@ -157,7 +158,7 @@ async def grow_disk(service: Service, work: Row) -> Finish:
         # A guest that is paused or suspended meanwhile is notified when it resumes.
         await job.until(
             lambda server_row: (
-                server_row["seen_order"] >= number or server_row["power"] != "running"
+                server_row["observed_command"] >= number or server_row["power"] != "running"
             )
         )
     return concluding(job, row)

@@ -79,7 +79,7 @@ async def _take_size(job: ServerJob, row: Row, flavor: Row, host: str, migration
             "old_flavor": row["flavor"],
             "old_host": row["host"],
             "host": host,
-            "seen_power": row["seen_power"] if host == row["host"] else "absent",
+            "observed_power": row["observed_power"] if host == row["host"] else "absent",
         }
         await _migration(db, job.service, migration_id, "post-migrating")
         await servers.change(db, job.service, job.server_id, **columns)
@@ -97,7 +97,7 @@ async def on_resize_failure(service: Service, db: Connection, work: Row, reason:
     if row is None:
         return
     await _end_move(db, service, row, job.asked["migration_id"], moved=bool(row["old_flavor"]))
-    failure = row["seen_fault"] or reason
+    failure = row["observed_fault"] or reason
     await ended(
         job,
         db,
@@ -153,7 +153,7 @@ async def revert(service: Service, work: Row) -> Finish:
                 host=params["host"],
                 old_flavor=None,
                 old_host=None,
-                seen_power=row["seen_power"] if row["host"] == params["host"] else "absent",
+                observed_power=row["observed_power"] if row["host"] == params["host"] else "absent",
             )
     await bring(job, params["host"], power_on=params["power_on"])
     end = states.ACTIVE if params["power_on"] else states.STOPPED
@@ -178,7 +178,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     """Put the server in ERROR on its current host."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row or {}).get("seen_fault") or reason
+    failure = (row or {}).get("observed_fault") or reason
     await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
     if job.asked.get("migration_id"):
         await _migration(db, service, job.asked["migration_id"], "error")
@@ -226,7 +226,7 @@ async def shelve(service: Service, work: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         await claims.release(db, service, job.server_id)
-        await ended(job, db, states.OFFLOADED, host=None, power=STOPPED, orders=[])
+        await ended(job, db, states.OFFLOADED, host=None, power=STOPPED, commands=[])
 
     return finish
 
@@ -263,7 +263,12 @@ async def unshelve(service: Service, work: Row) -> Finish:
 async def on_unshelve_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Shelve the server again with the same image, releasing any host resources."""
     job = ServerJob(service, work)
-    columns = {"present": False, "power": STOPPED, "orders": [], "fault": fault_of(service, reason)}
+    columns = {
+        "present": False,
+        "power": STOPPED,
+        "commands": [],
+        "fault": fault_of(service, reason),
+    }
     if await ended(job, db, states.OFFLOADED, error=reason, **columns):
         await servers.change(db, service, job.server_id, task_state="shelving_offloading")
         await servers.add_followup_job(db, service, work, "server.shelve")

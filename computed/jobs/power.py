@@ -29,7 +29,7 @@ async def power(service: Service, work: Row) -> Finish:
             return is_off(row)
         if number:
             return is_on(row, number)
-        return bool(row["seen_power"] == goal)
+        return bool(row["observed_power"] == goal)
 
     await job.until(reached)
     end = BY_POWER.get(goal, states.STOPPED)
@@ -73,16 +73,16 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
-    observed_power = row["seen_power"]
+    observed_power = row["observed_power"]
     power_now = observed_power if observed_power in BY_POWER else STOPPED
     await ended(
         job,
         db,
         BY_POWER.get(observed_power, states.STOPPED),
-        error=row["seen_fault"] or reason,
-        fault=fault_of(service, row["seen_fault"] or reason),
+        error=row["observed_fault"] or reason,
+        fault=fault_of(service, row["observed_fault"] or reason),
         power=power_now,
-        orders=[],
+        commands=[],
     )
 
 

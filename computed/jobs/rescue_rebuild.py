@@ -67,7 +67,7 @@ async def on_power_failure(service: Service, db: Connection, work: Row, reason: 
     """Put the server in ERROR, from which a hard reboot may recover it."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row or {}).get("seen_fault") or reason
+    failure = (row or {}).get("observed_fault") or reason
     await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
@@ -153,7 +153,7 @@ def is_left_over(disk: Row, row: Row) -> bool:
 
 def lacks_disk(attachment_id: str | None, row: Row) -> bool:
     """Return True if the host does not report the attachment in the guest."""
-    return attachment_id not in row["seen"]["disks"]
+    return attachment_id not in row["observed"]["disks"]
 
 
 async def drop(service: Service, work: Row) -> Finish:

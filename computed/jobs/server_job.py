@@ -152,7 +152,7 @@ class ServerJob:
         """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
-        silent_us = hosts.heartbeat_age_us(self.service, host["seen_us"] if host else 0)
+        silent_us = hosts.heartbeat_age_us(self.service, host["heartbeat_us"] if host else 0)
         seconds = silent_us // 1_000_000 if host else 0
         late = silent_us > SILENT_US
         return f"host {row['host']} has not reported for {seconds} s" if late else ""
@@ -166,7 +166,7 @@ class ServerJob:
     async def on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
-        number = row["order_number"]
+        number = row["command_number"]
         return await self.until(lambda server_row: is_on(server_row, number))
 
     async def patience(self, attempt: int) -> None:
@@ -177,17 +177,17 @@ class ServerJob:
 
 def is_gone(row: Row) -> bool:
     """Return True if no host has the server's guest."""
-    return row["host"] is None or row["seen_power"] == "absent"
+    return row["host"] is None or row["observed_power"] == "absent"
 
 
 def is_off(row: Row) -> bool:
     """Return True if the guest is stopped, crashed or absent."""
-    return row["seen_power"] in {"stopped", "crashed", "absent"}
+    return row["observed_power"] in {"stopped", "crashed", "absent"}
 
 
 def is_on(row: Row, number: int) -> bool:
     """Return True if the guest is running and order `number` has been completed."""
-    return bool(row["seen_power"] == "running" and row["seen_order"] >= number)
+    return bool(row["observed_power"] == "running" and row["observed_command"] >= number)
 
 
 async def ended(

@@ -82,7 +82,7 @@ async def record_result(
     db: Connection, service: Service, server_id: str, verdict: SchedulingResult
 ) -> None:
     """Store the scheduler's result and reasons for a server."""
-    table = tables.verdict
+    table = tables.scheduling_result
     await rows.delete(db, table, table.c.id == server_id)
     refused = [reason for reason in verdict.reasons if reason[1] != "weight"]
     weighed = [reason for reason in verdict.reasons if reason[1] == "weight"]
@@ -100,4 +100,4 @@ async def why(db: Connection, server_id: str) -> Row | None:
 
     Each entry of `reasons` is a host, a filter name or `weight`, and a message.
     """
-    return await rows.by_id(db, tables.verdict, server_id)
+    return await rows.by_id(db, tables.scheduling_result, server_id)

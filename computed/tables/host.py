@@ -28,17 +28,17 @@ host = sa.Table(
     flag_column("forced_down"),
     time_column("created_us"),
     time_column("updated_us"),
-    time_column("seen_us"),
+    time_column("heartbeat_us"),
     text_column(
         "version", server_default=""
     ),  # Version of the desired state when the host was last idle.
     object_column(
-        "strangers", server_default="[]"
+        "unknown_guests", server_default="[]"
     ),  # Guests on the host that are unknown to this database.
 )
 
-told = sa.Table(
-    "compute_told",
+sent_state = sa.Table(
+    "compute_sent_state",
     metadata,
     id_column(),
     text_column("host", NAME_CHARS),

@@ -1,8 +1,8 @@
 """Tables for servers, their disks and interfaces, and their action history.
 
 A server's row remains after deletion (`deleted_us`), so that `changes-since` queries can report it.
-`power` and `orders` are the desired state. The `seen_*` columns are the state that the host last
-reported.
+`power` and `commands` are the desired state. `observed` and the `observed_*` columns are the state
+that the host last reported.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ server = sa.Table(
     text_column("vm_state", index=True),
     text_column("task_state", nullable=True),
     text_column("power", 16),
-    object_column("orders"),
-    number_column("order_number"),
+    object_column("commands"),
+    number_column("command_number"),
     flag_column("present"),  # The guest should exist on its host.
-    text_column("seen_power", 16),
-    number_column("seen_order"),
-    object_column("seen"),  # Attachment and port IDs plugged into the guest.
-    text_column("seen_fault", 1000),
-    number_column("seen_vnc"),
+    text_column("observed_power", 16),
+    number_column("observed_command"),
+    object_column("observed"),  # Attachment and port IDs plugged into the guest.
+    text_column("observed_fault", 1000),
+    number_column("observed_vnc"),
     text_column("image_id"),
     object_column("image"),  # Image properties and sizes, copied when the image was used.
     object_column("flavor"),
@@ -121,10 +121,10 @@ nic = sa.Table(
     text_column("network_name", NAME_CHARS),
     text_column("mac", 32),
     number_column("mtu"),
-    object_column("asked"),  # Requested fixed address for a port that is yet to be created.
+    object_column("requested"),  # Requested fixed address for a port that is yet to be created.
     object_column("addresses"),
     text_column("tag", NAME_CHARS, nullable=True),
-    flag_column("made"),  # The service created the port and will delete it.
+    flag_column("owns_port"),  # The service created the port and will delete it.
     flag_column("plugged"),
     number_column("position"),
     time_column("created_us"),
@@ -175,8 +175,8 @@ firmware = sa.Table(
     sa.Column("variables", sa.LargeBinary, nullable=False),  # Compressed.
 )
 
-verdict = sa.Table(
-    "compute_verdict",
+scheduling_result = sa.Table(
+    "compute_scheduling_result",
     metadata,
     id_column(),  # The server ID.
     object_column("reasons"),

@@ -27,13 +27,13 @@ class Change(NamedTuple):
     """Numbered change with the affected IDs. An empty set means that anything may have changed."""
 
     number: int
-    things: frozenset[str]
+    resource_ids: frozenset[str]
 
 
 def change_table(name: str, metadata: sa.MetaData) -> sa.Table:
     """Define a service's change log table."""
     return sa.Table(
-        name, metadata, number_column("number", primary_key=True), object_column("things")
+        name, metadata, number_column("number", primary_key=True), object_column("resource_ids")
     )
 
 
@@ -60,7 +60,7 @@ class ChangeLog:
         Passing no IDs means that anything may have changed.
         """
         number = await self.last(db) + 1
-        await rows.insert(db, self._table, {"number": number, "things": sorted(resource_ids)})
+        await rows.insert(db, self._table, {"number": number, "resource_ids": sorted(resource_ids)})
         if number % SWEPT == 0:
             await rows.delete(db, self._table, self._table.c.number <= number - KEPT)
         after_commit(db, self._table.name, self.feed.wake)
@@ -71,7 +71,7 @@ class ChangeLog:
         await self._read()
         return last_seen < self._since or any(
             change.number > last_seen
-            and (not change.things or not change.things.isdisjoint(resource_ids))
+            and (not change.resource_ids or not change.resource_ids.isdisjoint(resource_ids))
             for change in self._changes
         )
 
@@ -94,4 +94,4 @@ class ChangeLog:
             for row in change_rows:
                 if len(self._changes) == KEPT:
                     self._since = self._changes[0].number
-                self._changes.append(Change(row["number"], frozenset(row["things"])))
+                self._changes.append(Change(row["number"], frozenset(row["resource_ids"])))

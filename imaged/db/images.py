@@ -16,10 +16,10 @@ from core.sql.rows import Row
 from imaged import listing, states
 from imaged.db import visibility
 from imaged.listing import ListQuery, Page
-from imaged.tables import former, image, member
+from imaged.tables import deleted_id, image, member
 
 TABLE = image.image
-FORMER = former.former
+DELETED_IDS = deleted_id.deleted_id
 ACCOUNTED = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
 READ_AT_ONCE = 200  # Rows that a listing processes before yielding to other tasks.
@@ -196,7 +196,7 @@ async def owned(db: Connection, project_id: str) -> list[Row]:
 
 async def create(db: Connection, row: Row) -> None:
     """Insert an image, or raise Fault 409 if its ID is or ever was in use."""
-    for table in (TABLE, FORMER):
+    for table in (TABLE, DELETED_IDS):
         if await rows.by_id(db, table, row["id"]) is not None:
             raise conflict(f"Image ID {row['id']} already exists!")
     await rows.insert(db, TABLE, row)
@@ -207,7 +207,7 @@ async def create(db: Connection, row: Row) -> None:
 async def bury(db: Connection, image_id: str, now_us: int) -> None:
     """Remove a deleted image's row and record its ID so that it is never reused."""
     if await rows.delete(db, TABLE, TABLE.c.id == image_id):
-        await rows.insert(db, FORMER, {"id": image_id, "deleted_us": now_us})
+        await rows.insert(db, DELETED_IDS, {"id": image_id, "deleted_us": now_us})
 
 
 async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:

@@ -7,5 +7,5 @@ from pathlib import Path
 from core.sql.database import Schema
 from imaged.tables import metadata
 
-HEAD = "0003"
+HEAD = "0004"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "image_version", HEAD)

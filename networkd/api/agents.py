@@ -74,7 +74,7 @@ def view_of(row: Row) -> View:
         "description": row["description"],
         "created_at": spaced(row["created_us"]),
         "started_at": spaced(reported["started_us"]),
-        "heartbeat_timestamp": spaced(reported["seen_us"]),
+        "heartbeat_timestamp": spaced(reported["heartbeat_us"]),
         "resources_synced": True,
         "configurations": settings,
     }

@@ -55,7 +55,7 @@ def mtu_of(row: Row, carried: Mapping[str, int]) -> int:
 async def free_numbers(db: Connection, count: int) -> list[int]:
     """Return the `count` lowest unused VXLAN IDs, or raise a 503 fault if too few."""
     used = set((await db.execute(sa.select(TABLE.c.number))).scalars())
-    for retained in (await db.execute(sa.select(host.host.c.kept))).scalars():
+    for retained in (await db.execute(sa.select(host.host.c.retained))).scalars():
         used |= {retained_port["number"] for retained_port in retained.values()}
     first, last = VXLAN_NUMBERS
     free = (number for number in range(first, last + 1) if number not in used)

@@ -253,7 +253,7 @@ def blank(service: Service, request: PortRequest) -> Row:
         "allowed_address_pairs": [],
         "extra_dhcp_opts": [],
         "dns_name": "",
-        "named_us": now_us,
+        "dns_name_set_us": now_us,
     }
 
 

@@ -37,7 +37,7 @@ KINDS = (L2_AGENT, L3_AGENT, DHCP_AGENT, METADATA_AGENT)
 
 def alive(service: Service, row: Row) -> bool:
     """Return True if a host has a recent heartbeat, excluding an outage of the control plane."""
-    age_us = service.database.outages.heartbeat_age_us(row["seen_us"], service.now_us())
+    age_us = service.database.outages.heartbeat_age_us(row["heartbeat_us"], service.now_us())
     return age_us <= ALIVE_US
 
 

@@ -156,7 +156,7 @@ def _port(rows: Rows, row: Row) -> Port:
         ),
         hostname=row["dns_name"],
         project_id=row["project_id"],
-        named_us=row["named_us"] if row["dns_name"] else 0,
+        named_us=row["dns_name_set_us"] if row["dns_name"] else 0,
     )
 
 

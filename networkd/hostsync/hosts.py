@@ -189,8 +189,8 @@ def _columns(report: HostReport, now_us: int) -> Row:
         "physical": report.physical,
         "mtus": report.mtus,
         "faults": report.faults,
-        "kept": msgspec.to_builtins(report.kept),
-        "seen_us": now_us,
+        "retained": msgspec.to_builtins(report.kept),
+        "heartbeat_us": now_us,
     }
 
 
@@ -201,9 +201,9 @@ async def is_news(db: Connection, service: Service, name: str, report: HostRepor
     """
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     now_us = service.now_us()
-    if before is None or now_us - before["seen_us"] >= REPORT_US:
+    if before is None or now_us - before["heartbeat_us"] >= REPORT_US:
         return True
-    columns = _columns(report, before["seen_us"])
+    columns = _columns(report, before["heartbeat_us"])
     return any(before[column] != value for column, value in columns.items())
 
 
@@ -219,7 +219,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     if before is None:
         await rows.insert(db, HOSTS, {"host": name, **columns, "started_us": now_us})
     else:
-        if now_us - before["seen_us"] > GAP_US:
+        if now_us - before["heartbeat_us"] > GAP_US:
             columns["started_us"] = now_us
         await rows.update_where(db, HOSTS, columns, HOSTS.c.host == name)
     await _add_agents(db, service, name)
@@ -230,7 +230,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     if report.version:  # A report without a version only registers the agent.
         await quarantine.release(db, service.told, name, report)
         await sent_state.forget(db, service.told, name, report)
-        if columns["kept"] != (before["kept"] if before else {}):
+        if columns["retained"] != (before["retained"] if before else {}):
             await service.changes.add(
                 db, {retained.network_id for retained in report.kept.values()} | {name}
             )

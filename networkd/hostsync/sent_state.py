@@ -17,11 +17,11 @@ from networkd.contract import HostReport
 from networkd.hostsync.sent_versions import SentVersions
 from networkd.tables import host, port, router
 
-TABLE = host.told
+TABLE = host.sent_state
 
 
 async def _sent_ids(db: Connection, name: str) -> set[str]:
-    statement = sa.select(TABLE.c.thing_id).where(TABLE.c.host == name)
+    statement = sa.select(TABLE.c.resource_id).where(TABLE.c.host == name)
     return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
 
@@ -48,7 +48,9 @@ async def _elsewhere(db: Connection, table: sa.Table, name: str, ids: Iterable[s
 async def keepers(db: Connection) -> dict[str, set[str]]:
     """Return the hosts that retain guest ports unknown to the API, by network."""
     by_network: dict[str, set[str]] = {}
-    for name, retained in (await db.execute(sa.select(host.host.c.host, host.host.c.kept))).all():
+    for name, retained in (
+        await db.execute(sa.select(host.host.c.host, host.host.c.retained))
+    ).all():
         for retained_port in retained.values():
             by_network.setdefault(retained_port["network_id"], set()).add(name)
     return by_network
@@ -58,7 +60,7 @@ async def remember(db: Connection, name: str, ids: Collection[str]) -> None:
     """Record ports and routers that are about to be sent to a host."""
     fresh = sorted(set(ids) - await _sent_ids(db, name))
     await rows.insert_all(
-        db, TABLE, [{"host": name, "thing_id": resource_id} for resource_id in fresh]
+        db, TABLE, [{"host": name, "resource_id": resource_id} for resource_id in fresh]
     )
 
 
@@ -71,4 +73,4 @@ async def forget(
         return
     gone = await _sent_ids(db, name) - desired_ids - {*report.ports, *report.routers}
     if gone:
-        await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.thing_id.in_(gone))
+        await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.resource_id.in_(gone))

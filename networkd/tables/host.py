@@ -27,19 +27,19 @@ host = sa.Table(
     object_column("physical"),
     object_column("mtus"),
     object_column("faults"),
-    object_column("kept"),
+    object_column("retained"),
     time_column("started_us"),
-    time_column("seen_us"),
+    time_column("heartbeat_us"),
 )
 
 change = change_table("network_change", metadata)
 
 # Ports and routers that were sent to a host and whose removal it has not confirmed.
-told = sa.Table(
-    "network_told",
+sent_state = sa.Table(
+    "network_sent_state",
     metadata,
     text_column("host", NAME_CHARS, primary_key=True),
-    text_column("thing_id", primary_key=True),
+    text_column("resource_id", primary_key=True),
 )
 
 agent = sa.Table(

@@ -32,7 +32,7 @@ port = sa.Table(
     object_column("allowed_address_pairs"),
     object_column("extra_dhcp_opts"),
     text_column("dns_name", NAME_CHARS),
-    time_column("named_us"),
+    time_column("dns_name_set_us"),
     sa.UniqueConstraint("network_id", "mac_address"),
     sa.Index(None, "network_id", "host"),
 )

@@ -116,7 +116,7 @@ RESTING: Mapping[str, str] = {
 EMPTY_TABLES = (
     *("block_volume", "block_snapshot", "block_backup", "block_attachment", "block_work"),
     *("compute_work", "compute_allocation", "compute_consumer", "network_floatingip"),
-    *("image_work", "compute_told"),
+    *("image_work", "compute_sent_state"),
 )
 EMPTY: Mapping[str, str] = {
     "server left": "SELECT id || ' ' || vm_state FROM server",

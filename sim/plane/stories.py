@@ -304,7 +304,7 @@ async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
     """
     user = ScriptedUser(stage)
     server, _ = await user.furnished()
-    query = "SELECT order_number FROM server WHERE id = ?"
+    query = "SELECT command_number FROM server WHERE id = ?"
     before = user.one(query, server)
     await user.order(server, action, **values)
     for _ in range(100_000):

@@ -329,7 +329,7 @@ def test_other_users_credentials_are_not_decrypted(identity: IdentityHarness) ->
     async def fill(owner: str, count: int) -> None:
         async with identity.database.write() as db:
             (row,) = await rows.filter_by(db, credentials.TABLE, user_id=user_id, type="cert")
-            sealed = {**row, "user_id": owner, "sealed": b"nobody can open this"}
+            sealed = {**row, "user_id": owner, "encrypted_blob": b"nobody can open this"}
             new_rows = [{**sealed, "id": f"{owner[:8]}{n}"} for n in range(count)]
             await rows.insert_all(db, credentials.TABLE, new_rows)
 
@@ -362,7 +362,7 @@ def test_too_many_revocations_revoke_all_tokens_of_user(identity: IdentityHarnes
 
     async def fill() -> None:
         async with identity.database.write() as db:
-            ended = {"kind": AUDIT, "until_us": 1, "whole": f"{USER}/{user_id}"}
+            ended = {"kind": AUDIT, "until_us": 1, "parent": f"{USER}/{user_id}"}
             new_rows = [{**ended, "key": f"token {n}"} for n in range(revocations.PARTS_MAX - 1)]
             await rows.insert_all(db, revocation, new_rows)
 

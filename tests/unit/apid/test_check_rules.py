@@ -30,8 +30,8 @@ SOUND: Tables = {
         {"id": "N", "server_id": "S", "port_id": "P", "mac": "fa:16"}
         | {"addresses": [{"addr": "10.0.0.5"}, {"addr": "203.0.113.9"}]}
     ],
-    "compute_host": [{"id": "H", "name": "h1", "seen_us": NOW_US}],
-    "compute_told": [{"host": "h1", "server_id": "S"}],
+    "compute_host": [{"id": "H", "name": "h1", "heartbeat_us": NOW_US}],
+    "compute_sent_state": [{"host": "h1", "server_id": "S"}],
     "compute_inventory": [{"id": "I", "provider_id": "H", "resource_class": "VCPU", "used": 2}],
     "compute_allocation": [
         {"consumer_id": "S", "provider_id": "H", "resource_class": "VCPU", "used": 2}
@@ -102,7 +102,7 @@ def differences_in(tables: Tables) -> list[Difference]:
         rows = []
         for row in tables.get(table, []):
             assert row.keys() <= set(names), table
-            defaults = {"seen_fault": "", "addresses": [], "size": 0, "properties": {}} | row
+            defaults = {"observed_fault": "", "addresses": [], "size": 0, "properties": {}} | row
             values = [defaults.get(name) for name in names]
             rows.append(
                 tuple(
@@ -255,7 +255,7 @@ CASES: list[tuple[str, Edits, str]] = [
         {
             "network_host": {
                 "host": "h1",
-                "kept": {
+                "retained": {
                     "LOST": {"owner": "compute:nova", "device_id": "S"},
                     "DHCP": {"owner": "network:dhcp", "device_id": "dhcp-N"},
                 },
@@ -292,7 +292,7 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "machine-missing",
         {("machine", 0): None, ("plugged", 0): None, ("plugged", 1): None}
-        | {("compute_server", 0): {"seen_fault": "no memory"}},
+        | {("compute_server", 0): {"observed_fault": "no memory"}},
         "server web (S) is active on host h1, but the host does not have its guest: no memory",
     ),
     (
@@ -307,7 +307,7 @@ CASES: list[tuple[str, Edits, str]] = [
     ),
     (
         "machine-not-removed",
-        {"compute_told": {"host": "h1", "server_id": "GONE"}},
+        {"compute_sent_state": {"host": "h1", "server_id": "GONE"}},
         "host h1 has not completed the requested removal of the guest of server old (GONE)",
     ),
     (

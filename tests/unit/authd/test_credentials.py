@@ -55,7 +55,7 @@ def test_blobs_are_not_stored_in_plaintext(site: IdentityHarness) -> None:
 
     async def read() -> bytes:
         async with site.database.read() as db:
-            statement = sa.select(credentials.TABLE.c.sealed).where(
+            statement = sa.select(credentials.TABLE.c.encrypted_blob).where(
                 credentials.TABLE.c.id == credentials.ec2_id(created["access"])
             )
             return bytes((await db.execute(statement)).scalar_one())

@@ -62,7 +62,7 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
 
     async def unknown_guests() -> list[str]:
         async with small.database.read() as db:
-            return [name for row in await hosts.everyone(db) for name in row["strangers"]]
+            return [name for row in await hosts.everyone(db) for name in row["unknown_guests"]]
 
     assert small.run(unknown_guests()) == [new]
     assert small.call("DELETE", f"/servers/{old}").status == 204

@@ -318,7 +318,7 @@ def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
         small.database.write = write  # type: ignore[method-assign]
         await ServerJob(small.service, work).request_power_state("running", "start")
         async with small.database.read() as db:
-            return [entry["kind"] for entry in (await servers.get(db, name))["orders"]]
+            return [entry["kind"] for entry in (await servers.get(db, name))["commands"]]
 
     assert small.run(start()) == ["resize_disk", "start"]
 

@@ -139,7 +139,9 @@ def test_resources_of_retained_guest_are_not_reallocated(
 
 
 def sent_ids(site: NetworkHarness, host: str) -> set[str]:
-    return {row["thing_id"] for row in copied(site)[tables.told.name] if row["host"] == host}
+    return {
+        row["resource_id"] for row in copied(site)[tables.sent_state.name] if row["host"] == host
+    }
 
 
 def ids(resource_ids: Iterable[str] | None) -> list[str]:

@@ -7,4 +7,4 @@ import sqlalchemy as sa
 from core.sql.columns import id_column, time_column
 from imaged.tables.metadata import metadata
 
-former = sa.Table("image_former", metadata, id_column(), time_column("deleted_us"))
+deleted_id = sa.Table("image_deleted_id", metadata, id_column(), time_column("deleted_us"))
