@@ -130,8 +130,12 @@ class VolumeAPI:
     async def delete(self, db: Connection, context: RequestContext, volume_id: str) -> None:
         """Start deleting one of the caller's volumes, even if it is still being created.
 
-        Do nothing if the volume is gone, is attached elsewhere or has snapshots. Also do nothing if
-        it now belongs to another project, regardless of the caller's roles there.
+        Do nothing if the volume is gone or attached, belongs to a group, or is being migrated. Also
+        do nothing if it now belongs to another project, regardless of the caller's roles there.
+
+        Snapshots prevent the deletion of a user's volume. If the caller is the service identity,
+        the deletion uses `cascade` and `force`: it also deletes the snapshots, and ignores the
+        volume's status and incomplete attachments.
 
         A volume that is only busy is deleted when it becomes idle.
         """
