@@ -11,7 +11,7 @@ import hashlib
 import hmac
 from collections import OrderedDict
 
-from authd.credential.access_keys import signer_of
+from authd.credential.access_keys import get_signer
 from authd.login.methods import Attempt, application_credential
 from authd.login.scope import Scope
 from authd.service import Service
@@ -43,7 +43,7 @@ def basic_authenticator(authority: Service, by_token: Authenticate) -> Authentic
         credential = {"id": name, "secret": secret}
         proof = await application_credential(authority, credential, Attempt(request.peer))
         async with authority.database.read() as db:
-            token = tokens.sealed(
+            token = tokens.encrypt_token(
                 authority, await tokens.identity_for(authority, db, proof, Scope())
             )
         remembered[key] = authority.now_us() + REMEMBERED_US, token
@@ -61,14 +61,14 @@ def basic_authenticator(authority: Service, by_token: Authenticate) -> Authentic
             raise unauthorized() from None
         if not colon or not name or "\0" in name + secret:
             raise unauthorized()
-        signer = await signer_of(authority, name)
+        signer = await get_signer(authority, name)
         if signer is not None:
             if not hmac.compare_digest(signer[0].encode(), secret.encode()):
                 raise unauthorized()
             if not signer[1].access_limited:
                 return signer[1]
             # Token authentication enforces the access rules.
-            token = tokens.sealed(authority, signer[1])
+            token = tokens.encrypt_token(authority, signer[1])
         else:
             try:
                 token = await token_of(name, secret, request)

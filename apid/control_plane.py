@@ -16,7 +16,7 @@ from apid.remote import Remote
 from apid.services import block_storage, compute, image, network, orchestration
 from apid.services import telemetry as meters
 from authd import purge
-from authd.app import make_app
+from authd.app import create_app
 from authd.service import Service
 from blockd.operations import stale_exports
 from computed.console_proxy import ConsoleProxy
@@ -62,7 +62,7 @@ async def compose(
     stack_service = await orchestration.open_stacks(authority, installation, config, local)
     telemetry = await meters.open_meters(authority, remote, installation, config, local)
     apps = [
-        make_app(authority, api_url(config)),
+        create_app(authority, api_url(config)),
         image_service.app,
         block_service.app,
         network_service.app,

@@ -28,7 +28,7 @@ PREFIX = "/identity"
 TYPE = "identity"
 
 
-async def open_authority(
+async def open_service(
     env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
 ) -> Service:
     """Migrate the tables, load the in-memory state and return the identity service."""
@@ -57,7 +57,10 @@ async def open_authority(
     return authority
 
 
-NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # See docs/reference/conformance-identity.md.
+NOT_IMPLEMENTED = (
+    "v3/OS-OAUTH1",
+    "v3/OS-SIMPLE-CERT",
+)  # See docs/reference/conformance-identity.md.
 
 
 def routes_of(authority: Service) -> list[Route]:
@@ -66,14 +69,14 @@ def routes_of(authority: Service) -> list[Route]:
     return routes + Discovery(routes).routes()
 
 
-def make_app(authority: Service, address: str) -> App:
+def create_app(authority: Service, address: str) -> App:
     """Create the Identity API application.
 
     `address` (`http://host:port`) is the default for requests that do not name one.
     """
     return App(
         authority.env,
-        RouteTable(routes_of(authority), not_built=NOT_BUILT),
+        RouteTable(routes_of(authority), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=authority.policy,
         authenticate=authenticator(authority, TYPE, PREFIX),

@@ -7,7 +7,7 @@ an application credential with access rules is valid only for the requests that 
 from __future__ import annotations
 
 from authd.service import Service
-from authd.token.tokens import access_rules_of
+from authd.token.tokens import get_access_rules
 from core.api.app import Authenticate
 from core.api.fault import unauthorized
 from core.auth.access_rules import AccessRule, permits
@@ -44,7 +44,7 @@ def authenticator(authority: Service, service_type: str, prefix: str) -> Authent
     async def rules_of(credential: str) -> tuple[AccessRule, ...]:
         if credential not in remembered:
             async with authority.database.read() as db:
-                rule_rows = await access_rules_of(db, credential)
+                rule_rows = await get_access_rules(db, credential)
             if len(remembered) >= CREDENTIALS_MAX:
                 remembered.clear()
             remembered[credential] = tuple(

@@ -29,7 +29,7 @@ PERSONAS = ("admin", "manager", "member", "reader")
 OTHER_ROLES = ("service", "ResellerAdmin")
 
 
-NEWER = frozenset(
+NEWER_SERVICES = frozenset(
     {"alarming", "cloudformation", "metric", "metric-storage", "operate", "orchestration"}
 )  # Services added after the first release.
 
@@ -63,12 +63,12 @@ class Plan(NamedTuple):
 async def bootstrap(authority: Service, plan: Plan) -> None:
     """Populate an empty database in one transaction, unless another process did."""
     async with authority.database.read() as db:
-        if await _is_filled(db):
+        if await _is_bootstrapped(db):
             return
     admin_hash = await authority.hasher.hash_now(plan.admin_password)
     demo_hash = await authority.hasher.hash_now(plan.demo_password)
     async with authority.database.write() as db:
-        if await _is_filled(db):
+        if await _is_bootstrapped(db):
             return
         await domains.create(db, _project(domains.DEFAULT, "Default", "The default domain"))
         role_ids = await _roles(authority, db)
@@ -96,7 +96,7 @@ async def bootstrap(authority: Service, plan: Plan) -> None:
         await _catalog(authority, db, plan)
 
 
-async def _is_filled(db: Connection) -> bool:
+async def _is_bootstrapped(db: Connection) -> bool:
     return await rows.by_id(db, project.project, domains.DEFAULT) is not None
 
 
@@ -108,16 +108,16 @@ async def add_new_services(authority: Service, plan: Plan) -> None:
     kinds = sa.select(catalog.service.c.type)
     async with authority.database.read() as db:
         existing_types = set((await db.execute(kinds)).scalars())
-    if not NEWER - existing_types:
+    if not NEWER_SERVICES - existing_types:
         return
     async with authority.database.write() as db:
         existing_types = set((await db.execute(kinds)).scalars())
         for kind, name, url in _services(plan):
-            if kind in NEWER - existing_types:
+            if kind in NEWER_SERVICES - existing_types:
                 await _add_service(authority, db, plan.region, kind, name, url)
 
 
-async def follow_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
+async def update_endpoint_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
     """Update the endpoints that point to a `former` HOST:PORT of this cloud.
 
     Other endpoints were set by an operator and stay unchanged.

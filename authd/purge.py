@@ -21,7 +21,7 @@ async def purge_revocations(authority: Service) -> int:
     """Delete obsolete revocations and return the number of deleted rows."""
     before_us = authority.now_us() - REVOCATION_KEPT_US
     async with authority.database.write() as db:
-        gone = await revocations.forget_before(db, before_us)
+        gone = await revocations.purge_before(db, before_us)
     authority.revoked.purge_before(before_us)
     return gone
 

@@ -15,7 +15,7 @@ from core.auth.revocation import RevocationList
 from core.env import Env
 from core.sql.database import Database
 
-TOKEN_LIFE_S = 3600
+TOKEN_LIFETIME_S = 3600
 TREE_DEPTH_MAX = 5
 
 

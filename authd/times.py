@@ -7,17 +7,17 @@ from datetime import UTC, datetime, timedelta
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def instant(us: int) -> str:
+def format_time(us: int) -> str:
     """Format microseconds since 1970 as `2026-01-31T12:00:00.000000Z`."""
     return (EPOCH + timedelta(microseconds=us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def instant_or_none(us: int | None) -> str | None:
-    """Format a time like `instant`, or return None for None."""
-    return None if us is None else instant(us)
+def format_optional_time(us: int | None) -> str | None:
+    """Format a time like `format_time`, or return None for None."""
+    return None if us is None else format_time(us)
 
 
-def parsed(text: str) -> int | None:
+def parse_time(text: str) -> int | None:
     """Parse an ISO 8601 time to microseconds since 1970, or return None if invalid.
 
     A time without a zone is UTC.

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from authd.service import Service
 
-KEPT_MAX = 1000
+CACHED_MAX = 1000
 FRESH_US = 2_000_000
 
 Key = tuple[str, bool]
 
 
-class Views:
+class TokenBodyCache:
     """Cached token bodies, keyed by the token and whether they include the catalog."""
 
     def __init__(self, authority: Service) -> None:
@@ -43,6 +43,6 @@ class Views:
         """Cache a body that was read in `generation`, unless a commit has happened since."""
         if generation != self.generation:
             return
-        if len(self._bodies) >= KEPT_MAX:
+        if len(self._bodies) >= CACHED_MAX:
             self._bodies.clear()
         self._bodies[key] = (body, self._authority.now_us())

@@ -117,7 +117,7 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
             await hosts.record_heartbeat(db, service, f"host-{number:04}", capacity)
         await db.execute(hosts.TABLE.update().values(heartbeat_us=service.now_us() + 10**10))
     async with service.database.read() as db:
-        ids = [row["id"] for row in await hosts.everyone(db)]
+        ids = [row["id"] for row in await hosts.list_all(db)]
     for start in range(0, server_count, BATCH):
         numbers = range(start, min(start + BATCH, server_count))
         async with service.database.write() as db:

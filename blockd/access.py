@@ -9,7 +9,7 @@ import re
 
 import sqlalchemy as sa
 
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.sql import rows
@@ -19,12 +19,12 @@ from core.sql.rows import Row
 PROJECT = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
-def about(row: Row) -> dict[str, str]:
+def policy_target(row: Row) -> dict[str, str]:
     """Return a row's attributes for policy checks."""
     return {"project_id": row["project_id"], "user_id": row.get("user_id") or ""}
 
 
-async def row_of(
+async def get_visible_row(
     db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
 ) -> Row:
     """Return a row that the caller may see.
@@ -34,21 +34,21 @@ async def row_of(
     """
     context.absence_is_open = True
     row = await rows.by_id(db, table, name)
-    if row is None or not visible(context, row):
-        raise absent(resource_type, name[:80])
+    if row is None or not is_visible(context, row):
+        raise resource_not_found(resource_type, name[:80])
     return row
 
 
-async def allowed(
+async def get_authorized_row(
     db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
 ) -> Row:
-    """Return a visible row like `row_of`, and enforce the route's policy rule on it."""
-    row = await row_of(db, context, table, name, resource_type)
-    context.allow(of=about(row))
+    """Return a visible row like `get_visible_row`, and enforce the route's policy rule on it."""
+    row = await get_visible_row(db, context, table, name, resource_type)
+    context.allow(of=policy_target(row))
     return row
 
 
-def visible(context: RequestContext, row: Row) -> bool:
+def is_visible(context: RequestContext, row: Row) -> bool:
     """Return True if the caller is in the row's project or is an administrator."""
     return row["project_id"] == context.identity.project_id or context.is_allowed(
         "context_is_admin"

@@ -12,7 +12,6 @@ from blockd.jobs import uploads
 from blockd.migrations import SCHEMA
 from blockd.service import Service
 from blockd.version import MICROVERSIONS
-from blockd.worker import worker_of
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.route import Route, RouteTable
@@ -20,11 +19,11 @@ from core.http.server import Request, Response
 from core.sql.callbacks import Event
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "worker_of"]
+__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "create_worker"]
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})
-NOT_BUILT = (  # See docs/reference/conformance-block.md.
+NOT_IMPLEMENTED = (  # See docs/reference/conformance-block.md.
     "v3/consistencygroups",
     "v3/cgsnapshots",
 )
@@ -66,7 +65,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return BlockApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_BUILT),
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.policy,
         authenticate=authenticate,

@@ -34,7 +34,7 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], body)
 
 
-def absent(resource_type: str, name: str) -> Fault:
+def resource_not_found(resource_type: str, name: str) -> Fault:
     """Return a 404 Fault with Cinder's wording."""
     return Fault(404, f"{resource_type} {name} could not be found.")
 

@@ -29,7 +29,7 @@ BASE = (
     Rule("service_role", "role:service"),
 )
 
-FOR_ADMINS = (
+ADMIN_RULES = (
     "backup:backup-import",
     "backup:backup_project_attribute",
     "backup:export-import",
@@ -109,7 +109,7 @@ FOR_ADMINS = (
     "workers:cleanup",
 )
 
-FOR_MEMBERS = (
+MEMBER_RULES = (
     "backup:create",
     "backup:delete",
     "backup:restore",
@@ -168,7 +168,7 @@ FOR_MEMBERS = (
     "volume_extension:volume_type_access",
 )
 
-FOR_READERS = (
+READER_RULES = (
     "backup:get",
     "backup:get_all",
     "group:get",
@@ -200,7 +200,7 @@ FOR_READERS = (
 
 RULES = (
     *BASE,
-    *(Rule(name, ADMIN) for name in FOR_ADMINS),
-    *(Rule(name, MEMBER) for name in FOR_MEMBERS),
-    *(Rule(name, READER) for name in FOR_READERS),
+    *(Rule(name, ADMIN) for name in ADMIN_RULES),
+    *(Rule(name, MEMBER) for name in MEMBER_RULES),
+    *(Rule(name, READER) for name in READER_RULES),
 )

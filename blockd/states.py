@@ -3,7 +3,7 @@
 Each event defines its target status and the statuses in which it is allowed.
 
 A volume with no operation in progress is AT_REST. Its attachments then determine whether it is
-`available`, `reserved`, `attaching`, `detaching` or `in-use` (see `resting`). Successful operations
+`available`, `reserved`, `attaching`, `detaching` or `in-use` (see `idle_status`). Successful operations
 end in AT_REST, so attachment changes made meanwhile are reflected.
 """
 
@@ -14,12 +14,12 @@ from enum import Enum
 
 from core.sql.states import step
 
-AT_REST = "at rest"
-RESTING = ("available", "reserved", "attaching", "detaching", "in-use")
+IDLE = "at rest"
+IDLE_STATUSES = ("available", "reserved", "attaching", "detaching", "in-use")
 USABLE = ("available", "in-use")
 DELETABLE = ("available", "error", "error_restoring", "error_extending", "error_managing")
 STATUSES = (  # Statuses that an administrator may set with a status reset.
-    *RESTING,
+    *IDLE_STATUSES,
     *DELETABLE[1:],
     *("creating", "deleting", "error_deleting", "managing", "maintenance", "awaiting-transfer"),
     *("backing-up", "restoring-backup", "extending", "retyping", "uploading", "downloading"),
@@ -36,32 +36,32 @@ SNAPSHOT_STATUSES = (
 class VolumeEvent(Enum):
     """Status transitions of a volume."""
 
-    CREATED = step(AT_REST, "creating")
+    CREATED = step(IDLE, "creating")
     NOT_CREATED = step("error", "creating")
     EXTEND = step("extending", *USABLE, "error_extending")
-    EXTENDED = step(AT_REST, "extending")
+    EXTENDED = step(IDLE, "extending")
     NOT_EXTENDED = step("error_extending", "extending")
     REVERT = step("reverting", "available")
-    REVERTED = step(AT_REST, "reverting")
+    REVERTED = step(IDLE, "reverting")
     NOT_REVERTED = step("error", "reverting")
     REIMAGE = step("downloading", "available", "error", "reserved")
-    REIMAGED = step(AT_REST, "downloading")
+    REIMAGED = step(IDLE, "downloading")
     NOT_REIMAGED = step("error", "downloading")
     # Failure of an operation that another service requested. That service detects the failure, and
     # the volume must stay usable.
-    UNCHANGED = step(AT_REST, "extending", "downloading")
+    UNCHANGED = step(IDLE, "extending", "downloading")
     UPLOAD = step("uploading", *USABLE)
-    UPLOADED = step(AT_REST, "uploading")
+    UPLOADED = step(IDLE, "uploading")
     BACK_UP = step("backing-up", *USABLE)
-    BACKED_UP = step(AT_REST, "backing-up")
+    BACKED_UP = step(IDLE, "backing-up")
     RESTORE = step("restoring-backup", "available")
-    RESTORED = step(AT_REST, "restoring-backup")
+    RESTORED = step(IDLE, "restoring-backup")
     NOT_RESTORED = step("error_restoring", "restoring-backup")
     OFFER = step("awaiting-transfer", "available")
-    OFFER_OVER = step(AT_REST, "awaiting-transfer")
+    OFFER_OVER = step(IDLE, "awaiting-transfer")
     AWAIT_ATTACHMENT = step("attaching", *USABLE)
     AWAIT_DETACHMENT = step("detaching", "in-use")
-    ATTACHMENTS_CHANGED = step(AT_REST, *RESTING)
+    ATTACHMENTS_CHANGED = step(IDLE, *IDLE_STATUSES)
     DELETE = step("deleting", *DELETABLE)
     GIVE_UP = step("deleting", *DELETABLE, "creating")
     FORCE_DELETE = step("deleting", *STATUSES)
@@ -108,7 +108,7 @@ class BackupEvent(Enum):
     NOT_DELETED = step("error_deleting", "deleting")
 
 
-def resting(attachments: Iterable[str]) -> str:
+def idle_status(attachments: Iterable[str]) -> str:
     """Return the status of an idle volume, given the statuses of its attachments."""
     statuses = set(attachments)
     if not statuses:

@@ -19,12 +19,12 @@ from typing import Any
 
 import msgspec
 
-from blockd.access import about, allowed, caller_project_id, visible
+from blockd.access import caller_project_id, get_authorized_row, is_visible, policy_target
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
 from blockd.service import Service
-from blockd.states import RESTING, SnapshotEvent, VolumeEvent
+from blockd.states import IDLE_STATUSES, SnapshotEvent, VolumeEvent
 from core.api.context import RequestContext
 from core.api.fault import refusals
 from core.errors import Refused
@@ -158,7 +158,10 @@ class VolumeAPI:
             row = await _allowed(db, block_context, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-                wait_s, job = await references.patience_s(db, row["engine_id"]), "volume.extend"
+                wait_s, job = (
+                    await references.change_deadline_s(db, row["engine_id"]),
+                    "volume.extend",
+                )
                 await job_queue.add(
                     db,
                     self._service,
@@ -185,7 +188,7 @@ class VolumeAPI:
         with refusals():
             volume = await _allowed(db, block_context, volume_id)
             if volume["multiattach"] and volume["bootable"]:
-                block_context.allow("volume:multiattach_bootable_volume", of=about(volume))
+                block_context.allow("volume:multiattach_bootable_volume", of=policy_target(volume))
             row = await attachments.reserve(
                 db, self._service, volume, instance_id=server_id, unmade=True
             )
@@ -217,7 +220,9 @@ class VolumeAPI:
         """
         with refusals():
             row = await attachments.get(db, attachment_id)
-            await attachments.connected(db, self._service, row, _connector(host, device), export)
+            await attachments.record_connection(
+                db, self._service, row, _connector(host, device), export
+            )
         return attachments.info_of(export["connection"])
 
     async def without_way(self, db: Connection, attachment_ids: Sequence[str]) -> set[str]:
@@ -245,7 +250,7 @@ class VolumeAPI:
 
     async def attachments_leave(self, db: Connection, attachment_ids: Sequence[str]) -> None:
         """Expire the pending attachments of a server that is being deleted."""
-        await attachments.leave(db, attachment_ids)
+        await attachments.expire_pending(db, attachment_ids)
 
     async def attachment_replace(self, db: Connection, attachment_id: str) -> str:
         """Replace an attachment when its server moves, and return the new ID.
@@ -269,7 +274,9 @@ class VolumeAPI:
         """Return a snapshot that the caller may see, or raise NotFound."""
         block_context = self._asked(context, "volume:get_snapshot")
         with refusals():
-            row = await allowed(db, block_context, snapshots.TABLE, snapshot_id, "Snapshot")
+            row = await get_authorized_row(
+                db, block_context, snapshots.TABLE, snapshot_id, "Snapshot"
+            )
             return _snapshot(row, await volumes.get(db, row["volume_id"]))
 
     async def snapshot_create(
@@ -302,7 +309,7 @@ class VolumeAPI:
     async def snapshots_start(self, db: Connection, snapshot_ids: Sequence[str]) -> None:
         """Take deferred snapshots now. Snapshots that are taken or deleted are skipped."""
         for snapshot_id in snapshot_ids:
-            await job_queue.hurry(db, self._service, snapshot_id, "snapshot.create")
+            await job_queue.run_now(db, self._service, snapshot_id, "snapshot.create")
 
     async def snapshot_delete(
         self, db: Connection, context: RequestContext, snapshot_id: str
@@ -313,10 +320,10 @@ class VolumeAPI:
         """
         row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
         block_context = self._asked(context, "volume:delete_snapshot")
-        if row is None or row["status"] == "deleting" or not visible(block_context, row):
+        if row is None or row["status"] == "deleting" or not is_visible(block_context, row):
             return
         try:
-            block_context.allow(of=about(row))
+            block_context.allow(of=policy_target(row))
             await snapshots.delete(db, self._service, block_context, row, SnapshotEvent.GIVE_UP)
         except Refused as error:
             log.info("snapshot %s stays: %s", snapshot_id, error.message)
@@ -333,9 +340,9 @@ class VolumeAPI:
         block_context = self._asked(context, "volume:reimage")
         with refusals():
             row = await _allowed(db, block_context, volume_id)
-            await reimage.fitting_image(db, self._service, block_context, row, image_id)
-            volumes.check_status(row, *RESTING, "error")
-        if len(await volumes.attachments_of(db, volume_id)) > 1:
+            await reimage.get_validated_image(db, self._service, block_context, row, image_id)
+            volumes.check_status(row, *IDLE_STATUSES, "error")
+        if len(await volumes.get_attachments(db, volume_id)) > 1:
             raise Refused("Shared", f"Volume {volume_id} is attached to several servers.")
 
     async def reimage(
@@ -356,7 +363,7 @@ class VolumeAPI:
         block_context = self._asked(context, "volume:reimage")
         with refusals():
             row = await _allowed(db, block_context, volume_id)
-            block_context.allow("volume:reimage_reserved", of=about(row))
+            block_context.allow("volume:reimage_reserved", of=policy_target(row))
             return await reimage.begin(
                 db, self._service, block_context, row, image_id, reserved=True, unmarked=True
             )
@@ -365,11 +372,11 @@ class VolumeAPI:
         self, db: Connection, context: RequestContext, contents_id: str
     ) -> None:
         """Cancel the reimage that returned `contents_id`, unless it has completed."""
-        await reimage.call_off(db, self._service, context, contents_id)
+        await reimage.cancel(db, self._service, context, contents_id)
 
 
 async def _allowed(db: Connection, context: RequestContext, volume_id: str) -> Row:
-    return await allowed(db, context, volumes.TABLE, volume_id, "Volume")
+    return await get_authorized_row(db, context, volumes.TABLE, volume_id, "Volume")
 
 
 async def _volume(db: Connection, row: Row) -> Volume:

@@ -8,6 +8,6 @@ from blockd.service import Service
 from core.jobs.worker import Worker
 
 
-def worker_of(service: Service) -> Worker[Service]:
+def create_worker(service: Service) -> Worker[Service]:
     """Create the block storage job worker for this process."""
     return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.purge_expired)

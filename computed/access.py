@@ -7,7 +7,7 @@ callers.
 from __future__ import annotations
 
 from computed.db import servers
-from computed.fault import absent
+from computed.fault import resource_not_found
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.sql import rows
@@ -25,7 +25,7 @@ def is_admin(call: ApiRequest) -> bool:
     return call.is_allowed("context_is_admin")
 
 
-def visible(call: ApiRequest, row: Row) -> bool:
+def is_visible(call: ApiRequest, row: Row) -> bool:
     """Return True if the caller may see a row."""
     return row["project_id"] == call.identity.project_id or is_admin(call)
 
@@ -39,8 +39,8 @@ async def get_visible_server(db: Connection, call: ApiRequest, name: str | None 
     call.absence_is_open = True
     server_id = name or call.variables["server_id"]
     row = await rows.by_id(db, servers.TABLE, server_id)
-    if row is None or row["deleted_us"] or not visible(call, row):
-        raise absent("Instance", server_id)
+    if row is None or row["deleted_us"] or not is_visible(call, row):
+        raise resource_not_found("Instance", server_id)
     return row
 
 

@@ -8,7 +8,6 @@ from computed.fault import error_response
 from computed.migrations import SCHEMA
 from computed.service import Service
 from computed.version import MICROVERSIONS
-from computed.worker import worker_of
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
@@ -16,12 +15,14 @@ from core.api.route import Route, RouteTable
 from core.http.server import Request, Response
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "worker_of"]
+__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "create_worker"]
 
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
 OLD_HEADER = "x-openstack-nova-api-version"
-NOT_BUILT = ("v2.1/os-assisted-volume-snapshots",)  # See docs/reference/conformance-compute.md.
+NOT_IMPLEMENTED = (
+    "v2.1/os-assisted-volume-snapshots",
+)  # See docs/reference/conformance-compute.md.
 
 
 async def prepare(service: Service) -> None:
@@ -71,7 +72,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return ComputeApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_BUILT),
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.policy,
         authenticate=authenticate,

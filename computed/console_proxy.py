@@ -22,7 +22,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 
 from computed.db import consoles
-from computed.remote import ConsoleLine
+from computed.remote import ConsoleConnection
 from computed.service import Service
 from core.auth.identity import Identity
 from core.errors import NotFound, Refused, RingstackError
@@ -34,7 +34,7 @@ log = logging.getLogger("ringstack.console")
 
 # Debian's package, or only its JavaScript as installed by `make setup`.
 NOVNC = (Path("/usr/share/novnc"), Path("/usr/local/share/ringstack/novnc"))
-OWN = {
+PAGE_FILES = {
     "console.js": Path(__file__).with_name("console.js"),
     **dict.fromkeys(
         ("vnc_auto.html", "vnc_lite.html", "vnc.html"), Path(__file__).with_name("console.html")
@@ -50,8 +50,10 @@ POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src "
     "'self' data:; connect-src 'self' ws: wss:; base-uri 'none'; frame-ancestors 'self'"
 )
-JOINED_MAX = 4  # Connections per token: the page, its reconnect attempt and an observer.
-LOOK_S = 2.0  # Interval between checks for a revoked login.
+CONNECTIONS_PER_TOKEN_MAX = (
+    4  # Connections per token: the page, its reconnect attempt and an observer.
+)
+REVOCATION_POLL_S = 2.0  # Interval between checks for a revoked login.
 
 IsRevoked = Callable[[Identity], bool]
 
@@ -62,7 +64,9 @@ class ConsoleProxy:
     The `is_revoked` callback returns True if a login is no longer valid.
     """
 
-    def __init__(self, service: Service, is_revoked: IsRevoked, *, look_s: float = LOOK_S) -> None:
+    def __init__(
+        self, service: Service, is_revoked: IsRevoked, *, look_s: float = REVOCATION_POLL_S
+    ) -> None:
         self._service = service
         self._is_revoked, self._look_s = is_revoked, look_s
         self._joined: Counter[str] = Counter()  # Open connections per token.
@@ -72,22 +76,22 @@ class ConsoleProxy:
         path = request.path.removeprefix(consoles.PATH).removeprefix("/")
         try:
             if not websocket.is_offered(request):
-                return _answer(200, *file_of(path))
+                return _response(200, *read_static_file(path))
             if is_same_origin(request):
                 talk = partial(self._join, path, token_of(request))
                 return websocket.WebSocketUpgrade(talk, "binary")
         except NotFound as error:
-            return _answer(404, "text/plain", error.message.encode())
-        return _answer(403, "text/plain", b"another site's page opens no console")
+            return _response(404, "text/plain", error.message.encode())
+        return _response(403, "text/plain", b"another site's page opens no console")
 
     async def _join(self, kind: str, token: str, client: WebSocket) -> None:
         """Relay data between a client and a guest console until either side disconnects."""
-        if self._joined[token] >= JOINED_MAX:
+        if self._joined[token] >= CONNECTIONS_PER_TOKEN_MAX:
             await client.close(websocket.LATER, "the console has too many connections")
             return
         self._joined[token] += 1
         try:
-            row = await consoles.entry_of(self._service, token)
+            row = await consoles.get_by_token(self._service, token)
             if row is None or row["kind"] != kind:
                 raise NotFound("NoConsole", "the token is not valid for this console")
             identity = msgspec.convert(row["identity"], Identity)
@@ -115,13 +119,13 @@ class ConsoleProxy:
             self._check(identity)
 
 
-async def _show(client: WebSocket, line: ConsoleLine) -> None:
+async def _show(client: WebSocket, line: ConsoleConnection) -> None:
     while True:
         if data := await line.read():
             await client.send(data)
 
 
-async def _relay_input(client: WebSocket, line: ConsoleLine) -> None:
+async def _relay_input(client: WebSocket, line: ConsoleConnection) -> None:
     async for data in client:
         await line.write(data)
 
@@ -161,14 +165,14 @@ def token_of(request: Request) -> str:
     return parse_qs(request.query).get("token", [""])[0]
 
 
-def file_of(path: str) -> tuple[str, bytes]:
+def read_static_file(path: str) -> tuple[str, bytes]:
     """Return the content type and bytes of the console page or of a noVNC file.
 
     Raises:
         NotFound: The path does not name a file that may be served.
     """
-    if path in OWN:
-        return KINDS[OWN[path].suffix], OWN[path].read_bytes()
+    if path in PAGE_FILES:
+        return KINDS[PAGE_FILES[path].suffix], PAGE_FILES[path].read_bytes()
     parts = [part for part in path.split("/") if part]
     kind = KINDS.get(Path(path).suffix)
     if kind is None or not parts or any(part.startswith(".") for part in parts):
@@ -180,7 +184,7 @@ def file_of(path: str) -> tuple[str, bytes]:
     raise NotFound("NoPage", "there is no such page")
 
 
-def _answer(status: int, kind: str, body: bytes) -> Response:
+def _response(status: int, kind: str, body: bytes) -> Response:
     headers = [
         ("Content-Type", kind),
         ("Content-Security-Policy", POLICY),

@@ -137,7 +137,7 @@ class Observed(msgspec.Struct, frozen=True):
     started_us: int = 0  # Wall-clock time of the guest's first instruction.
 
 
-class Remembered(msgspec.Struct, frozen=True):
+class FirmwareVariables(msgspec.Struct, frozen=True):
     """A guest's compressed UEFI variables, which are empty for a new guest."""
 
     variables: bytes = b""

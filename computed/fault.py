@@ -31,12 +31,12 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], body)
 
 
-def absent(resource_type: str, name: str) -> Fault:
+def resource_not_found(resource_type: str, name: str) -> Fault:
     """Return a 404 fault with Nova's wording."""
     return Fault(404, f"{resource_type} {name[:80]} could not be found.")
 
 
-def not_built(feature: str) -> Fault:
+def not_implemented(feature: str) -> Fault:
     """Return a 501 fault for a documented feature that is not implemented."""
     return Fault(501, f"{feature} is not supported.")
 

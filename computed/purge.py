@@ -1,6 +1,6 @@
 """Purging of deleted servers, their records and expired console tokens.
 
-A deleted server is kept for 30 days, provided that it is among its project's latest `KEPT_MAX`. The
+A deleted server is kept for 30 days, provided that it is among its project's latest `RETAINED_MAX`. The
 cap keeps lists fast for projects that constantly create and delete servers.
 """
 
@@ -13,12 +13,12 @@ from computed.tables import server as tables
 from core.sql import rows
 from core.sql.database import Connection
 
-KEPT_US = 30 * 86_400 * 1_000_000
-KEPT_MAX = 5000
-AT_ONCE = 1000  # Servers per DELETE statement.
+RETENTION_US = 30 * 86_400 * 1_000_000
+RETAINED_MAX = 5000
+DELETE_BATCH_SIZE = 1000  # Servers per DELETE statement.
 
 
-async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
+async def purge_expired(db: Connection, now_us: int, kept_max: int = RETAINED_MAX) -> None:
     """Delete expired tokens and old deleted servers, keeping `kept_max` per project."""
     console, table = tables.console, servers.TABLE
     await rows.delete(db, console, console.c.expires_us < now_us)
@@ -31,11 +31,11 @@ async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
         .subquery()
     )
     old = sa.select(gone.c.id).where(
-        (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
+        (gone.c.deleted_us < now_us - RETENTION_US) | (gone.c.place > kept_max)
     )
     expired_ids = [row["id"] for row in await rows.fetch_all(db, old)]
-    for start in range(0, len(expired_ids), AT_ONCE):
-        ids = expired_ids[start : start + AT_ONCE]
+    for start in range(0, len(expired_ids), DELETE_BATCH_SIZE):
+        ids = expired_ids[start : start + DELETE_BATCH_SIZE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))
         await rows.delete(db, tables.scheduling_result, tables.scheduling_result.c.id.in_(ids))
         await rows.delete(db, table, table.c.id.in_(ids))

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 
-class ConsoleLine(Protocol):
+class ConsoleConnection(Protocol):
     """A byte stream to a guest's VNC or serial console."""
 
     async def read(self) -> bytes:
@@ -46,7 +46,7 @@ class Daemons(Protocol):
 
     def console(
         self, host: str, server_id: str, kind: str
-    ) -> AbstractAsyncContextManager[ConsoleLine]:
+    ) -> AbstractAsyncContextManager[ConsoleConnection]:
         """Open a guest's SCREEN or SERIAL console for the duration of the context.
 
         Raises:

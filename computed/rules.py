@@ -29,7 +29,7 @@ BASE = (
     ),
     Rule("service_or_admin", "rule:service_role or rule:context_is_admin"),
 )
-FOR_ADMINS = (
+ADMIN_RULES = (
     "os-admin-actions:reset_state",
     "os-admin-actions:inject_network_info",
     "os-agents:list",
@@ -108,7 +108,7 @@ FOR_ADMINS = (
     "servers:migrations:index",
     "servers:migrations:show",
 )
-FOR_MEMBERS = (
+MEMBER_RULES = (
     "os-admin-password",
     "os-attach-interfaces:create",
     "os-attach-interfaces:delete",
@@ -178,7 +178,7 @@ FOR_MEMBERS = (
     "servers:trigger_crash_dump",
     "servers:update",
 )
-FOR_READERS = (
+READER_RULES = (
     "extensions",
     "ips:index",
     "ips:show",
@@ -228,7 +228,7 @@ FOR_READERS = (
     "images",
     "flavors",
 )
-OTHERS = (
+OTHER_RULES = (
     Rule(f"{API}os-keypairs:create", "rule:owning_member_or_admin"),
     Rule(f"{API}os-keypairs:delete", "rule:owning_member_or_admin"),
     Rule(f"{API}os-keypairs:index", "rule:owner_or_admin"),
@@ -281,9 +281,9 @@ PLACEMENT = tuple(
 
 RULES: tuple[Rule, ...] = (
     *BASE,
-    *(Rule(API + name, ADMIN) for name in FOR_ADMINS),
-    *(Rule(API + name, MEMBER) for name in FOR_MEMBERS),
-    *(Rule(API + name, READER) for name in FOR_READERS),
-    *OTHERS,
+    *(Rule(API + name, ADMIN) for name in ADMIN_RULES),
+    *(Rule(API + name, MEMBER) for name in MEMBER_RULES),
+    *(Rule(API + name, READER) for name in READER_RULES),
+    *OTHER_RULES,
     *PLACEMENT,
 )

@@ -21,7 +21,18 @@ ACTIVE, BUILDING, PAUSED, SUSPENDED, STOPPED = (
 )
 RESCUED, RESIZED, SHELVED, OFFLOADED = "rescued", "resized", "shelved", "shelved_offloaded"
 ERROR, DELETED = "error", "deleted"
-LIVING = (ACTIVE, BUILDING, PAUSED, SUSPENDED, STOPPED, RESCUED, RESIZED, SHELVED, OFFLOADED, ERROR)
+UNDELETED_STATES = (
+    ACTIVE,
+    BUILDING,
+    PAUSED,
+    SUSPENDED,
+    STOPPED,
+    RESCUED,
+    RESIZED,
+    SHELVED,
+    OFFLOADED,
+    ERROR,
+)
 
 
 class Action(NamedTuple):
@@ -79,7 +90,7 @@ ACTIONS: dict[str, Action] = {
         Action("os-migrateLive", (ACTIVE, PAUSED), ""),
         Action("get_diagnostics", (ACTIVE, PAUSED, RESCUED, RESIZED, SUSPENDED, STOPPED), ""),
         Action("restore", (), ""),
-        Action("delete", LIVING, "deleting", DELETED),
+        Action("delete", UNDELETED_STATES, "deleting", DELETED),
     )
 }
 
@@ -156,7 +167,7 @@ def action_conflict(
     return None
 
 
-def drawing() -> str:
+def render_diagram() -> str:
     """Return the state machine as a Mermaid state diagram."""
     lines = ["stateDiagram-v2"]
     edges: dict[tuple[str, str], list[str]] = {}

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from computed.db import servers
 from computed.db.servers import DISKS, ActionStart, notify_host
-from computed.jobs.devices import address_entries, ports_of
+from computed.jobs.devices import address_entries, get_ports
 from computed.service import Service
 from core.api.fault import conflict
 from core.sql import rows
@@ -37,7 +37,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
         return
     nics = servers.NICS
     nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
-    ports_by_id = await ports_of(db, service, nic_rows)
+    ports_by_id = await get_ports(db, service, nic_rows)
     server = servers.TABLE
     homes = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in nic_rows]))
     for host in (await db.execute(homes)).scalars() if nic_rows else ():

@@ -11,12 +11,12 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECOND_US = 1_000_000
 
 
-def instant(us: int) -> str:
+def format_time(us: int) -> str:
     """Format microseconds since the Unix epoch as `2026-01-31T12:00:00Z`."""
     return (EPOCH + timedelta(seconds=us // SECOND_US)).isoformat()[:19] + "Z"
 
 
-def precise(us: int | None) -> str | None:
+def format_precise_time(us: int | None) -> str | None:
     """Format microseconds as `2026-01-31T12:00:00.000000`, or return None for None."""
     if us is None:
         return None
@@ -31,7 +31,7 @@ def end_of(us: int) -> int:
     return us if us % SECOND_US else us + SECOND_US - 1
 
 
-def parsed(text: str) -> int | None:
+def parse_time(text: str) -> int | None:
     """Parse an ISO 8601 time into microseconds since the Unix epoch.
 
     A time without a zone is UTC. Return None if the text is invalid.

@@ -24,7 +24,7 @@ def is_admin(context: RequestContext) -> bool:
     return context.is_allowed("context_is_admin")
 
 
-def sees_everything(context: RequestContext) -> bool:
+def can_see_all_projects(context: RequestContext) -> bool:
     """Return True for administrators and services, which see all projects' images."""
     return is_admin(context) or context.is_allowed("service_api")
 
@@ -33,7 +33,9 @@ async def find_visible_image(context: RequestContext, db: Connection) -> Visible
     """Return the image named in the path, or raise Fault 404 if it is not visible."""
     context.absence_is_open = True
     image_id = context.variables["image_id"]
-    return await images.find(db, context.identity, image_id, everything=sees_everything(context))
+    return await images.find(
+        db, context.identity, image_id, everything=can_see_all_projects(context)
+    )
 
 
 def allow(context: RequestContext, image: VisibleImage, rule: str | None = None) -> None:
@@ -47,12 +49,12 @@ def allow(context: RequestContext, image: VisibleImage, rule: str | None = None)
     if not context.is_allowed(name, about):
         context.absence_is_open = True
         if name == "get_image" or not context.is_allowed("get_image", about):
-            raise images.absent(image.row["id"])
+            raise images.image_not_found(image.row["id"])
         raise forbidden(f"You are not authorized to complete {name} action.")
     context.allow(name, about)
 
 
-def may(context: RequestContext, image: VisibleImage, rule: str) -> bool:
+def is_allowed(context: RequestContext, image: VisibleImage, rule: str) -> bool:
     """Return True if the caller passes a policy rule on an image."""
     return context.is_allowed(rule, sight.target(image.row, context.identity, member=image.member))
 
@@ -66,14 +68,16 @@ async def open_image(
     return image
 
 
-def may_touch(library: Service, context: RequestContext, verb: str, name: str) -> bool:
+def is_property_allowed(library: Service, context: RequestContext, verb: str, name: str) -> bool:
     """Return True if property protection allows `verb` on the property."""
-    return protection.may(library.settings.property_protection, verb, name, context.identity.roles)
+    return protection.is_allowed(
+        library.settings.property_protection, verb, name, context.identity.roles
+    )
 
 
-def check_touch(library: Service, context: RequestContext, verb: str, name: str) -> None:
+def check_property_access(library: Service, context: RequestContext, verb: str, name: str) -> None:
     """Raise Fault 403 if property protection forbids `verb` on the property."""
-    if not may_touch(library, context, verb, name):
+    if not is_property_allowed(library, context, verb, name):
         raise forbidden(f"Property '{name}' is protected")
 
 
@@ -85,6 +89,6 @@ def check_visibility(context: RequestContext, row: Row, visibility: Any, *, memb
         raise forbidden(f"You are not authorized to complete {rule} action.")
 
 
-def not_ready(message: str) -> Fault:
+def status_conflict(message: str) -> Fault:
     """Return a 409 Fault for an operation that the image's status forbids."""
     return Fault(409, message)

@@ -33,7 +33,7 @@ from imaged.content import Contents
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
 from imaged.service import Service as Library
-from imaged.worker import worker_of
+from imaged.worker import create_worker
 from volume.contract import Volumes
 
 PREFIX = "/image"
@@ -84,11 +84,11 @@ class ImageApp(App):
     async def handle(self, request: Request) -> Response:
         """Handle a request. A trailing slash gives 404, except on the root paths."""
         if request.path.endswith("/") and request.path not in ROOTS:
-            response = refuse(Fault(404, "The resource could not be found."))
+            response = error_response(Fault(404, "The resource could not be found."))
         else:
             response = await super().handle(request)
         if response.status >= 400 and not _wants_json(request):
-            _as_page(response)
+            _convert_to_html(response)
         return response
 
 
@@ -98,7 +98,7 @@ def _wants_json(request: Request) -> bool:
     return "application/json" in kinds and "text/html" not in kinds
 
 
-def _as_page(response: Response) -> None:
+def _convert_to_html(response: Response) -> None:
     if not isinstance(response.body, bytes) or JSON not in response.headers:
         return
     error_body = msgspec.json.decode(response.body)
@@ -111,7 +111,7 @@ def _as_page(response: Response) -> None:
     ).encode()
 
 
-def refuse(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """Render a Fault in Glance's JSON error format."""
     title = HTTPStatus(fault.status).phrase
     body = {"message": fault.message, "code": f"{fault.status} {title}", "title": title}
@@ -123,7 +123,7 @@ def create_service(library: Library, authenticate: Authenticate, address: str) -
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
     """
-    worker, intake = worker_of(library)
+    worker, intake = create_worker(library)
     resources = (
         Info(library),
         Schemas(),
@@ -146,6 +146,6 @@ def create_service(library: Library, authenticate: Authenticate, address: str) -
         policy=library.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(refuse, cross_origin=True),
+        dialect=ApiConventions(error_response, cross_origin=True),
     )
     return Service(app, worker, library)

@@ -40,7 +40,7 @@ NAME_CHARS_MAX = 255
 UUID = r"[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}"
 
 # Attributes that a client may set, with their validators.
-GIVEN: Attributes = {
+WRITABLE: Attributes = {
     "id": text(36, 36, pattern=UUID),
     "name": nullable(text(0, NAME_CHARS_MAX)),
     "visibility": choice(*VISIBILITIES),
@@ -54,7 +54,7 @@ GIVEN: Attributes = {
     "tags": array(text(0, NAME_CHARS_MAX)),
 }
 # Every image has these attributes, so a patch can replace but not remove them.
-BASE = frozenset(GIVEN) - {"tags"} | {
+BASE = frozenset(WRITABLE) - {"tags"} | {
     "status",
     "checksum",
     "size",
@@ -99,7 +99,7 @@ def check_name(name: str, *, creating: bool = False) -> None:
 
 def check_value(name: str, value: Any) -> None:
     """Raise Fault 400 if the value is invalid for the attribute."""
-    GIVEN.get(name, _PROPERTY)(value, name)
+    WRITABLE.get(name, _PROPERTY)(value, name)
 
 
 def split(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
@@ -107,8 +107,8 @@ def split(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
     for name, value in body.items():
         check_name(name, creating=True)
         check_value(name, value)
-    base = {name: value for name, value in body.items() if name in GIVEN}
-    properties = {name: value for name, value in body.items() if name not in GIVEN}
+    base = {name: value for name, value in body.items() if name in WRITABLE}
+    properties = {name: value for name, value in body.items() if name not in WRITABLE}
     if "tags" in base:
         base["tags"] = unique(base["tags"])
     return base, properties

@@ -78,7 +78,7 @@ def location(volume_id: str, snapshot_id: str) -> str:
     return f"{SCHEME}{volume_id}/{snapshot_id}"
 
 
-def rounded(size: int) -> int:
+def round_up_to_block(size: int) -> int:
     """Round a size in bytes up to a multiple of the volume block size."""
     return -(-size // BLOCK_BYTES) * BLOCK_BYTES
 
@@ -102,7 +102,7 @@ def data_runs(piece: bytes) -> list[tuple[int, int]]:
     return runs
 
 
-async def pieces(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
+async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
     """Regroup a stream into pieces of `size` bytes; the last may be shorter."""
     parts: list[bytes] = []
     gathered = 0
@@ -137,7 +137,7 @@ class Contents:
         """
         if size_hint > size_max:
             raise too_large(size_max)
-        await self._volumes.create(volume_id, rounded(size_hint))
+        await self._volumes.create(volume_id, round_up_to_block(size_hint))
         disk = await self._volumes.attach(volume_id, self._library.owner)
         try:
             return await self._fill(disk, chunks, size_max)
@@ -146,12 +146,12 @@ class Contents:
 
     async def _fill(self, disk: Disk, chunks: AsyncIterator[bytes], size_max: int) -> Stored:
         digests = Digests()
-        async for piece in pieces(chunks):
+        async for piece in rechunk(chunks):
             offset = digests.size
             if offset + len(piece) > size_max:
                 raise too_large(size_max)
             if offset + len(piece) > disk.size:
-                await disk.resize(rounded(offset + len(piece)))
+                await disk.resize(round_up_to_block(offset + len(piece)))
             runs = await self._library.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
             digesting = asyncio.ensure_future(
                 self._library.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]

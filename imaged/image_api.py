@@ -72,7 +72,7 @@ class ImageAPI:
         return self._to_image(image_context, visible_image.row)
 
     async def _find(self, db: Connection, context: RequestContext, image: str) -> VisibleImage:
-        everything = access.sees_everything(context)
+        everything = access.can_see_all_projects(context)
         if re.fullmatch(UUID, image):
             # Never treat a UUID as a name: any user could name an image after a deleted image's ID.
             return await images.find(db, context.identity, image.lower(), everything=everything)
@@ -82,14 +82,14 @@ class ImageAPI:
                 "Ambiguous", f"Multiple matches found for '{image[:80]}', use an ID instead."
             )
         if not matches:
-            raise images.absent(image[:80])
+            raise images.image_not_found(image[:80])
         return matches[0]
 
     def _to_image(self, context: RequestContext, row: Row) -> Image:
         readable = {
             name: value
             for name, value in row["properties"].items()
-            if access.may_touch(self._library, context, "read", name)
+            if access.is_property_allowed(self._library, context, "read", name)
         }
         attributes = {
             name: row[name]
@@ -153,7 +153,7 @@ class ImageAPI:
     async def _row(self, db: Connection, image_id: str) -> Row:
         row = await images.get(db, image_id)
         if row is None:
-            raise images.absent(image_id)
+            raise images.image_not_found(image_id)
         return row
 
     async def update(
@@ -202,9 +202,9 @@ class ImageAPI:
             async with self._library.database.read() as db:
                 row = await rows.by_id(db, images.TABLE, image_id)
             if row is None:
-                raise images.absent(image_id)
+                raise images.image_not_found(image_id)
             boot_location = locations.boot_location(
-                await locations.with_boot_form(self._library, row)
+                await locations.wait_for_boot_form(self._library, row)
             )
         if boot_location is None:
             raise Refused("NoLocation", f"Image {image_id} is not active.")

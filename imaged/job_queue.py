@@ -35,7 +35,7 @@ INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
 # These take minutes and would otherwise block the project's other images.
 SLOW = (CONVERT, HASH)
 JOBS = JobQueue(work.work, slow=[IMPORT])
-AT_BYTES = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
+DATA_JOBS = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 
 
 def job(
@@ -66,7 +66,7 @@ async def discard(db: Connection, library: Service, volume_id: str) -> None:
 
 
 @contextlib.asynccontextmanager
-async def leaving_nothing(library: Service, volume_id: str) -> AsyncIterator[None]:
+async def discard_on_abort(library: Service, volume_id: str) -> AsyncIterator[None]:
     """Discard the volume if the job attempt is lost or cancelled within the block."""
     try:
         yield

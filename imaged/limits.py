@@ -19,12 +19,12 @@ from imaged import quota
 from imaged.db import images
 
 TYPE = "image"
-OF_PROJECT_MAX = 10_000
+IMAGES_PER_PROJECT_MAX = 10_000
 
 
-async def of_project(db: Connection, project_id: str) -> dict[str, int]:
+async def get_project_limits(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's limits for `quota.RESOURCES`, if set. -1 means unlimited."""
-    all_limits = await limits.of_project(db, TYPE, project_id)
+    all_limits = await limits.get_project_limits(db, TYPE, project_id)
     return {name: all_limits[name] for name in quota.RESOURCES if name in all_limits}
 
 
@@ -43,9 +43,9 @@ async def check_quota(db: Connection, owner: str | None, requested: Mapping[str,
     """
     if not owner or owner == PROJECT_ID:
         return
-    limited = {quota.COUNT: OF_PROJECT_MAX, **await of_project(db, owner)}
+    limited = {quota.COUNT: IMAGES_PER_PROJECT_MAX, **await get_project_limits(db, owner)}
     if limited.keys() & requested.keys():
-        used = quota.usage(await images.owned(db, owner))
+        used = quota.usage(await images.list_sizes(db, owner))
         for resource, more in requested.items():
             quota.check(limited, used, resource, more)
 
@@ -56,10 +56,10 @@ async def check_bytes(db: Connection, row: Row, size: int) -> float:
     Returns:
         The bytes remaining in the quota, or infinity if there is no limit.
     """
-    owner, resource = row["owner"], quota.bytes_of(row["status"])
-    limited = await of_project(db, owner) if owner and owner != PROJECT_ID else {}
+    owner, resource = row["owner"], quota.quota_resource_for(row["status"])
+    limited = await get_project_limits(db, owner) if owner and owner != PROJECT_ID else {}
     if limited.get(resource, -1) < 0:
         return math.inf
-    used = quota.usage(await images.owned(db, owner))
+    used = quota.usage(await images.list_sizes(db, owner))
     quota.check(limited, used, resource, quota.mib(size))
     return (limited[resource] - used[resource]) * quota.MIB

@@ -28,7 +28,7 @@ NUMBERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
 PLAIN = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
 FLAGS = frozenset({"protected", "os_hidden"})
 TIMES = {"created_at": "created_us", "updated_at": "updated_us"}
-COMPARED: Mapping[str, Callable[[int, int], bool]] = {
+COMPARATORS: Mapping[str, Callable[[int, int], bool]] = {
     "gt": lambda value, other: value > other,
     "gte": lambda value, other: value >= other,
     "lt": lambda value, other: value < other,
@@ -38,7 +38,7 @@ COMPARED: Mapping[str, Callable[[int, int], bool]] = {
 }
 
 Row = dict[str, Any]
-Test = Callable[[Row], bool]
+Predicate = Callable[[Row], bool]
 
 
 class Order(NamedTuple):
@@ -51,7 +51,7 @@ class Order(NamedTuple):
 class ListQuery(NamedTuple):
     """Parsed list request. `visibility` is None, an API visibility value or `all`."""
 
-    tests: tuple[Test, ...]
+    tests: tuple[Predicate, ...]
     order: tuple[Order, ...]
     limit: int
     marker: str | None
@@ -70,7 +70,7 @@ def parse_list_query(query: Query) -> ListQuery:
         raise bad_request(f"Invalid status: {member_status[:80]}")
     if "changes-since" in query:
         raise bad_request('The "changes-since" filter is no longer available on v2.')
-    tests = [_test(name, value) for name, value in _filters(query).items()]
+    tests = [_predicate(name, value) for name, value in _filters(query).items()]
     tags = [value.strip() for name, value in query.fields if name == "tag"]
     if tags:
         tests.append(lambda row: set(tags) <= set(row["tags"]))
@@ -138,7 +138,7 @@ def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
     return tuple(orders.values())
 
 
-def _test(name: str, value: str) -> Test:
+def _predicate(name: str, value: str) -> Predicate:
     if name in FLAGS:
         return _flag(name, value)
     if name in NUMBERS:
@@ -150,16 +150,16 @@ def _test(name: str, value: str) -> Test:
             return lambda row: row["size"] is not None and row["size"] >= bound
         return lambda row: row["size"] is not None and row["size"] <= bound
     if name in TIMES:
-        return _moment(TIMES[name], value)
+        return _time_predicate(TIMES[name], value)
     if name in LISTS and value.startswith("in:"):
-        options = _listed(value[3:])
+        options = _parse_value_list(value[3:])
         return lambda row: row[name] in options
     if name in LISTS or name in PLAIN:
         return lambda row: row[name] == value
     return lambda row: row["properties"].get(name) == value
 
 
-def _flag(name: str, value: str) -> Test:
+def _flag(name: str, value: str) -> Predicate:
     if value.lower() not in {"true", "false"}:
         raise bad_request(
             f"Invalid value '{value[:80]}' for '{name}' filter. Valid values are 'true' or 'false'."
@@ -174,17 +174,17 @@ def _number(name: str, value: str) -> int:
     return int(value)
 
 
-def _moment(column: str, value: str) -> Test:
+def _time_predicate(column: str, value: str) -> Predicate:
     operator, separator, rest = value.partition(":")
-    if not separator or operator not in COMPARED:
+    if not separator or operator not in COMPARATORS:
         operator, rest = "eq", value
     if operator == "eq" and rest == value and not value[:1].isdecimal():
         raise bad_request(f"Unable to filter by unknown operator '{value.partition(':')[0][:80]}'.")
-    moment, compare = times.parsed(rest) // times.SECOND_US, COMPARED[operator]
+    moment, compare = times.parse_time(rest) // times.SECOND_US, COMPARATORS[operator]
     return lambda row: compare(row[column] // times.SECOND_US, moment)
 
 
-def _listed(text: str) -> frozenset[str]:
+def _parse_value_list(text: str) -> frozenset[str]:
     if text.count('"') % 2:
         raise bad_request(f"Invalid filter value {text[:80]}. The quote is not closed.")
     try:
@@ -194,7 +194,7 @@ def _listed(text: str) -> frozenset[str]:
     return frozenset(values)
 
 
-def shows(
+def is_listed(
     row: Row, request: ListQuery, *, project_id: str, admin: bool, status: str | None
 ) -> bool:
     """Return True if an image belongs in a listing.

@@ -29,17 +29,17 @@ from imaged import job_queue, limits, quota, states
 from imaged.content import HASH_ALGORITHM, SCHEME, Contents, location, raw_volume
 from imaged.db import images, tasks
 from imaged.formats.detect import CONVERTED, bootable
-from imaged.ingest.conversion import INSTALL, installed
+from imaged.ingest.conversion import INSTALL, is_installed
 from imaged.ingest.upload import EMPTY
 from imaged.service import STORE, Service
 
 log = logging.getLogger("ringstack.imaged")
 
-OURS = re.compile(re.escape(SCHEME) + r"([A-Za-z0-9_-]{1,64})/([A-Za-z0-9_-]{1,64})")
-LOOK_EVERY_S = 0.2
+LOCAL_URL = re.compile(re.escape(SCHEME) + r"([A-Za-z0-9_-]{1,64})/([A-Za-z0-9_-]{1,64})")
+POLL_EVERY_S = 0.2
 # An accepted request for a volume from an image succeeds even if the image is deleted meanwhile
 # (`registry.check_unread`).
-THERE = frozenset({states.ACTIVE, states.DELETED})
+READABLE_STATUSES = frozenset({states.ACTIVE, states.DELETED})
 
 
 class Location(msgspec.Struct, frozen=True):
@@ -54,9 +54,9 @@ class Location(msgspec.Struct, frozen=True):
         return location(self.volume_id, self.snapshot_id)
 
 
-def parsed(url: str) -> Location | None:
+def parse_location(url: str) -> Location | None:
     """Parse a location URL, or return None if it is not a frozen volume URL."""
-    match = OURS.fullmatch(url)
+    match = LOCAL_URL.fullmatch(url)
     return None if match is None else Location(match[1], match[2])
 
 
@@ -109,17 +109,17 @@ async def adopt(library: Service, job: Row) -> Finish:
         Unavailable: Storage is temporarily unavailable.
     """
     task, contents = job["parameters"], Contents(library)
-    source = parsed(task["url"])
+    source = parse_location(task["url"])
     assert source is not None, "it was checked when the job was written"
     async with library.database.write() as db:
         row = await images.get(db, job["subject_id"])
         if row is None:
-            raise images.absent(job["subject_id"])
+            raise images.image_not_found(job["subject_id"])
         # The volume of an earlier attempt.
         await job_queue.discard(db, library, row["volume_id"])
         volume_id = library.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
-    async with job_queue.leaving_nothing(library, volume_id):
+    async with job_queue.discard_on_abort(library, volume_id):
         size = await contents.adopt(volume_id, source.volume_id, source.snapshot_id)
 
     async def finish(db: Connection) -> None:
@@ -157,7 +157,7 @@ async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: s
         await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
 
-async def want_boot_form(db: Connection, library: Service, row: Row) -> None:
+async def request_boot_form(db: Connection, library: Service, row: Row) -> None:
     """Queue the conversion of an active image to its boot form."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
     await job_queue.add(
@@ -165,7 +165,7 @@ async def want_boot_form(db: Connection, library: Service, row: Row) -> None:
     )
 
 
-async def with_boot_form(library: Service, row: Row) -> Row:
+async def wait_for_boot_form(library: Service, row: Row) -> Row:
     """Wait for an image's boot form, requesting it if needed, and return the row.
 
     This may take minutes.
@@ -173,25 +173,25 @@ async def with_boot_form(library: Service, row: Row) -> Row:
     Raises:
         Fault: 404 if the image is removed meanwhile, or 409 if no boot form is possible.
     """
-    if row["status"] not in THERE:
+    if row["status"] not in READABLE_STATUSES:
         return row
-    pending = form_of(row, again=True) == states.WANTED
+    pending = boot_form_state(row, again=True) == states.WANTED
     while pending:
         if row["boot_form"] != states.WANTED:
             async with library.database.write() as db:
-                await want_boot_form(db, library, row)
-        await asyncio.sleep(LOOK_EVERY_S)
+                await request_boot_form(db, library, row)
+        await asyncio.sleep(POLL_EVERY_S)
         async with library.database.read() as db:
             now = await rows.by_id(db, images.TABLE, row["id"])
         if now is None:
-            raise images.absent(row["id"])
-        row, pending = now, form_of(now) == states.WANTED
-    if form_of(row) == states.IMPOSSIBLE:
-        raise conflict(_why_not(row))
+            raise images.image_not_found(row["id"])
+        row, pending = now, boot_form_state(now) == states.WANTED
+    if boot_form_state(row) == states.IMPOSSIBLE:
+        raise conflict(_no_boot_form_reason(row))
     return row
 
 
-def form_of(row: Row, *, again: bool = False) -> str:
+def boot_form_state(row: Row, *, again: bool = False) -> str:
     """Return the state of an image's boot form.
 
     With `again`, a failed conversion counts as WANTED so that it is retried.
@@ -207,8 +207,8 @@ def form_of(row: Row, *, again: bool = False) -> str:
     return str(row["boot_form"]) if tried else states.WANTED
 
 
-def _why_not(row: Row) -> str:
-    if bootable(row["disk_format"], row["container_format"]) in CONVERTED and not installed():
+def _no_boot_form_reason(row: Row) -> str:
+    if bootable(row["disk_format"], row["container_format"]) in CONVERTED and not is_installed():
         return INSTALL
     return "The image has no boot form from which a volume can be created."
 
@@ -218,7 +218,7 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
 
     A deactivated image also has none.
     """
-    if row["status"] not in THERE or not row["volume_id"]:
+    if row["status"] not in READABLE_STATUSES or not row["volume_id"]:
         return None
     if bootable(row["disk_format"], row["container_format"]) == "raw":
         return Location(row["volume_id"], row["volume_id"])

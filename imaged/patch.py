@@ -88,14 +88,14 @@ def _old_operation(raw: dict[str, Any]) -> tuple[str, Any]:
 
 
 def _attribute(operation: str, pointer: str) -> tuple[str, str]:
-    path = pointed(pointer)
+    path = parse_pointer(pointer)
     depth = 2 if path[0] == "locations" and operation != "replace" else 1
     if len(path) != depth:
         raise bad_request(f"Invalid JSON pointer for this resource: '{pointer[:80]}'")
     return path[0], path[1] if depth == 2 else ""
 
 
-def pointed(pointer: str) -> list[str]:
+def parse_pointer(pointer: str) -> list[str]:
     """Return the unescaped segments of a JSON pointer. The list is never empty."""
     truncated = pointer[:80]
     if not pointer.startswith("/"):

@@ -37,7 +37,7 @@ def check_rules(rules: Iterable[PropertyRule]) -> None:
             ) from None
 
 
-def may(rules: Sequence[PropertyRule], verb: str, name: str, roles: Iterable[str]) -> bool:
+def is_allowed(rules: Sequence[PropertyRule], verb: str, name: str, roles: Iterable[str]) -> bool:
     """Return True if the roles allow `verb` (one of VERBS) on the named property."""
     if not rules:
         return True

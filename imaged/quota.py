@@ -17,7 +17,7 @@ SIZE, STAGED = "image_size_total", "image_stage_total"
 COUNT, UPLOADING = "image_count_total", "image_count_uploading"
 RESOURCES = (SIZE, STAGED, COUNT, UPLOADING)
 STORED = frozenset({"active", "deactivated", "saving", "importing"})
-UNDER_WAY = frozenset({"saving", "uploading", "importing"})
+IN_PROGRESS = frozenset({"saving", "uploading", "importing"})
 
 
 def mib(size: int) -> int:
@@ -25,7 +25,7 @@ def mib(size: int) -> int:
     return -(-size // MIB)
 
 
-def bytes_of(status: str) -> str:
+def quota_resource_for(status: str) -> str:
     """Return the quota resource that an image's data counts against in this status."""
     return STAGED if status == "uploading" else SIZE
 
@@ -39,7 +39,7 @@ def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
         SIZE: mib(size),
         STAGED: mib(staged),
         COUNT: len(rows),
-        UPLOADING: sum(row["status"] in UNDER_WAY for row in rows),
+        UPLOADING: sum(row["status"] in IN_PROGRESS for row in rows),
     }
 
 

@@ -28,10 +28,10 @@ async def remove(library: Service, job: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         now_us = library.now_us()
-        for task in await tasks.of_image(db, image_id):
+        for task in await tasks.list_for_image(db, image_id):
             if task["status"] in tasks.UNFINISHED:
                 await tasks.finish(db, task["id"], now_us, message="the image was deleted")
-        await images.bury(db, image_id, now_us)
+        await images.delete_and_reserve_id(db, image_id, now_us)
 
     return finish
 

@@ -11,12 +11,12 @@ from core.auth.policy import Rule
 
 PROJECT = ("project",)
 ADMIN = "rule:context_is_admin"
-ANYBODY = "rule:default"
+DEFAULT_RULE = "rule:default"
 METADEF_ADMIN = "rule:metadef_admin"
 
 MEMBER = "role:member and project_id:%(project_id)s"
 READER = "role:reader and project_id:%(project_id)s"
-SEEN = (
+VISIBLE = (
     "(project_id:%(project_id)s or project_id:%(member_id)s or 'community':%(visibility)s or "
     "'public':%(visibility)s or 'shared':%(visibility)s)"
 )
@@ -30,8 +30,8 @@ ADMIN_OR_SHARED = f"{SERVICE} or (role:member and project_id:%(member_id)s)"
 ADMIN_OR_READER_OR_SHARED = (
     f"{SERVICE} or role:reader and (project_id:%(project_id)s or project_id:%(member_id)s)"
 )
-GET_IMAGE = f"{SERVICE} or (role:reader and {SEEN})"
-DOWNLOAD_IMAGE = f"{SERVICE} or (role:member and {SEEN})"
+GET_IMAGE = f"{SERVICE} or (role:reader and {VISIBLE})"
+DOWNLOAD_IMAGE = f"{SERVICE} or (role:member and {VISIBLE})"
 SERVICE_OR_OWNER = f"{SERVICE} or ({MEMBER} and project_id:%(owner)s)"
 GET_NAMESPACE = (
     f"{ADMIN} or (role:reader and (project_id:%(project_id)s or 'public':%(visibility)s))"
@@ -70,9 +70,9 @@ IMAGES = (
     Rule("reactivate", ADMIN_OR_MEMBER, PROJECT),
     Rule("copy_image", ADMIN, PROJECT),
     Rule("stores_info_detail", f"{ADMIN} or rule:service_api", PROJECT),
-    Rule("get_task", ANYBODY, PROJECT),
-    Rule("get_tasks", ANYBODY, PROJECT),
-    Rule("add_task", ANYBODY, PROJECT),
+    Rule("get_task", DEFAULT_RULE, PROJECT),
+    Rule("get_tasks", DEFAULT_RULE, PROJECT),
+    Rule("add_task", DEFAULT_RULE, PROJECT),
     Rule("tasks_api_access", ADMIN, PROJECT),
     # Ringstack extension for requesting an image's boot form.
     Rule("prepare_boot_form", "rule:service_api", PROJECT),

@@ -8,8 +8,8 @@ from imaged.attributes import CONTAINER_FORMATS, DISK_FORMATS, UUID, VISIBILITIE
 
 Schema = dict[str, Any]
 TEXT: Schema = {"type": "string"}
-SHOWN: Schema = {"type": "string", "readOnly": True}
-TIME: Schema = {**SHOWN, "format": "date-time"}
+READ_ONLY_TEXT: Schema = {"type": "string", "readOnly": True}
+TIME: Schema = {**READ_ONLY_TEXT, "format": "date-time"}
 ID: Schema = {"type": "string", "pattern": f"^{UUID}$"}
 STATUSES = (
     "queued",
@@ -24,7 +24,7 @@ STATUSES = (
 )
 
 
-def _about(schema: Schema, description: str) -> Schema:
+def _with_description(schema: Schema, description: str) -> Schema:
     return {**schema, "description": description}
 
 
@@ -32,7 +32,9 @@ def _text(description: str, most: int | None = None) -> Schema:
     return {**TEXT, "description": description, **({"maxLength": most} if most else {})}
 
 
-def _maybe(kind: str, description: str, most: int | None = None, *, given: bool = True) -> Schema:
+def _nullable(
+    kind: str, description: str, most: int | None = None, *, given: bool = True
+) -> Schema:
     bound = {"maxLength": most} if most else {}
     return {
         "type": ["null", kind],
@@ -43,9 +45,9 @@ def _maybe(kind: str, description: str, most: int | None = None, *, given: bool 
 
 
 IMAGE: Schema = {
-    "id": _about(ID, "An identifier for the image"),
-    "name": _maybe("string", "Descriptive name for the image", 255),
-    "status": {**SHOWN, "description": "Status of the image", "enum": list(STATUSES)},
+    "id": _with_description(ID, "An identifier for the image"),
+    "name": _nullable("string", "Descriptive name for the image", 255),
+    "status": {**READ_ONLY_TEXT, "description": "Status of the image", "enum": list(STATUSES)},
     "visibility": {
         **TEXT,
         "description": "Scope of image accessibility",
@@ -56,25 +58,27 @@ IMAGE: Schema = {
         "type": "boolean",
         "description": "If true, image will not appear in default image list response.",
     },
-    "checksum": _maybe("string", "md5 hash of image contents.", 32, given=False),
-    "os_hash_algo": _maybe("string", "Algorithm of os_hash_value", 64, given=False),
-    "os_hash_value": _maybe("string", "Hexdigest of the image contents", 128, given=False),
-    "owner": _maybe("string", "Owner of the image", 255),
-    "size": _maybe("integer", "Size of image file in bytes", given=False),
-    "virtual_size": _maybe("integer", "Virtual size of image in bytes", given=False),
+    "checksum": _nullable("string", "md5 hash of image contents.", 32, given=False),
+    "os_hash_algo": _nullable("string", "Algorithm of os_hash_value", 64, given=False),
+    "os_hash_value": _nullable("string", "Hexdigest of the image contents", 128, given=False),
+    "owner": _nullable("string", "Owner of the image", 255),
+    "size": _nullable("integer", "Size of image file in bytes", given=False),
+    "virtual_size": _nullable("integer", "Virtual size of image in bytes", given=False),
     "container_format": {
-        **_maybe("string", "Format of the container"),
+        **_nullable("string", "Format of the container"),
         "enum": [None, *CONTAINER_FORMATS],
     },
-    "disk_format": {**_maybe("string", "Format of the disk"), "enum": [None, *DISK_FORMATS]},
-    "created_at": _about(SHOWN, "Date and time of image registration"),
-    "updated_at": _about(SHOWN, "Date and time of the last image modification"),
+    "disk_format": {**_nullable("string", "Format of the disk"), "enum": [None, *DISK_FORMATS]},
+    "created_at": _with_description(READ_ONLY_TEXT, "Date and time of image registration"),
+    "updated_at": _with_description(READ_ONLY_TEXT, "Date and time of the last image modification"),
     "tags": {
         "type": "array",
         "description": "List of strings related to the image",
         "items": {"type": "string", "maxLength": 255},
     },
-    "direct_url": _about(SHOWN, "URL to access the image file kept in external store"),
+    "direct_url": _with_description(
+        READ_ONLY_TEXT, "URL to access the image file kept in external store"
+    ),
     "min_ram": {
         "type": "integer",
         "description": "Amount of ram (in MB) required to boot image.",
@@ -83,10 +87,10 @@ IMAGE: Schema = {
         "type": "integer",
         "description": "Amount of disk space (in GB) required to boot image.",
     },
-    "self": _about(SHOWN, "An image self url"),
-    "file": _about(SHOWN, "An image file url"),
-    "stores": _about(SHOWN, "Store in which image data resides."),
-    "schema": _about(SHOWN, "An image schema url"),
+    "self": _with_description(READ_ONLY_TEXT, "An image self url"),
+    "file": _with_description(READ_ONLY_TEXT, "An image file url"),
+    "stores": _with_description(READ_ONLY_TEXT, "Store in which image data resides."),
+    "schema": _with_description(READ_ONLY_TEXT, "An image schema url"),
     "locations": {
         "type": "array",
         "description": "A set of URLs to access the image file kept in external store",
@@ -113,17 +117,17 @@ IMAGE: Schema = {
 }
 MEMBER: Schema = {
     "member_id": _text("An identifier for the image member (tenantId)"),
-    "image_id": _about(ID, "An identifier for the image"),
+    "image_id": _with_description(ID, "An identifier for the image"),
     "created_at": _text("Date and time of image member creation"),
     "updated_at": _text("Date and time of last modification of image member"),
     "status": {
         **_text("The status of this image member"),
         "enum": ["pending", "accepted", "rejected"],
     },
-    "schema": SHOWN,
+    "schema": READ_ONLY_TEXT,
 }
 TASK_STUB: Schema = {
-    "id": _about(ID, "An identifier for the task"),
+    "id": _with_description(ID, "An identifier for the task"),
     "type": {
         **_text("The type of task represented by this content"),
         "enum": ["import", "api_image_import", "location_import"],
@@ -136,16 +140,16 @@ TASK_STUB: Schema = {
     "image_id": _text("Image associated with the task"),
     "request_id": _text("Human-readable informative request-id"),
     "user_id": _text("User associated with the task"),
-    "expires_at": _maybe("string", "Datetime when this resource would be subject to removal"),
+    "expires_at": _nullable("string", "Datetime when this resource would be subject to removal"),
     "created_at": _text("Datetime when this resource was created"),
     "updated_at": _text("Datetime when this resource was updated"),
-    "self": SHOWN,
-    "schema": SHOWN,
+    "self": READ_ONLY_TEXT,
+    "schema": READ_ONLY_TEXT,
 }
 TASK: Schema = {
     **TASK_STUB,
-    "input": _maybe("object", "The parameters required by task, JSON blob"),
-    "result": _maybe("object", "The result of current task, JSON blob"),
+    "input": _nullable("object", "The parameters required by task, JSON blob"),
+    "result": _nullable("object", "The result of current task, JSON blob"),
     "message": _text("Human-readable informative message, usually on failure"),
 }
 LINKS = [

@@ -35,18 +35,18 @@ class Disk(NamedTuple):
     size: int
 
 
-def document(raw: bytes) -> dict[str, Any]:
+def parse_document(raw: bytes) -> dict[str, Any]:
     """Parse an index or a product file, or raise Refused."""
     try:
         body = msgspec.json.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
-        raise bad("it is not JSON") from None
+        raise invalid_document("it is not JSON") from None
     if not isinstance(body, dict) or body.get("format") not in {INDEX, PRODUCTS}:
-        raise bad("it is neither an index nor a product list")
+        raise invalid_document("it is neither an index nor a product list")
     return body
 
 
-def bad(reason: str) -> Refused:
+def invalid_document(reason: str) -> Refused:
     """Return the error for an invalid Simple Streams document."""
     return Refused("BadStream", f"invalid Simple Streams document: {reason}")
 
@@ -64,14 +64,14 @@ def product_files(index: dict[str, Any]) -> list[str]:
         for entry in _entries(index.get("index"))
         if entry.get("datatype", CONTENT) == CONTENT and entry.get("format", PRODUCTS) == PRODUCTS
     ]
-    return [inside(path) for path in paths if isinstance(path, str)]
+    return [check_relative_path(path) for path in paths if isinstance(path, str)]
 
 
-def inside(path: str) -> str:
+def check_relative_path(path: str) -> str:
     """Return the path if it stays below the mirror's root, otherwise raise Refused."""
     parts = path.split("/")
     if not path or path.startswith("/") or ".." in parts or ":" in path or "\\" in path:
-        raise bad(f"the path {path[:80]!r} is outside the mirror root")
+        raise invalid_document(f"the path {path[:80]!r} is outside the mirror root")
     return path
 
 
@@ -118,7 +118,7 @@ def _disk(name: str, version: str, product: dict[str, Any], item: dict[str, Any]
         name,
         version,
         " ".join(word for word in words if isinstance(word, str) and word) or name,
-        inside(item["path"]),
+        check_relative_path(item["path"]),
         digest.lower() if isinstance(digest, str) else "",
         size if isinstance(size, int) and not isinstance(size, bool) and size > 0 else 0,
     )

@@ -14,7 +14,7 @@ QUEUED, SAVING, UPLOADING, IMPORTING = "queued", "saving", "uploading", "importi
 ACTIVE, DEACTIVATED, KILLED, DELETED = "active", "deactivated", "killed", "deleted"
 READABLE = frozenset({ACTIVE, DEACTIVATED})
 
-FOLLOWERS: Mapping[str, frozenset[str]] = {
+TRANSITIONS: Mapping[str, frozenset[str]] = {
     QUEUED: frozenset({SAVING, UPLOADING, IMPORTING, ACTIVE, DELETED}),
     SAVING: frozenset({ACTIVE, QUEUED, DELETED}),
     UPLOADING: frozenset({IMPORTING, QUEUED, DELETED}),
@@ -31,7 +31,7 @@ NOT_ASKED, WANTED, READY, IMPOSSIBLE = "", "wanted", "ready", "impossible"
 PENDING, PROCESSING, SUCCESS, FAILURE = "pending", "processing", "success", "failure"
 
 
-def check_move(status: str, to: str) -> None:
+def check_transition(status: str, to: str) -> None:
     """Raise Fault 409 if the status transition is not allowed."""
-    if to not in FOLLOWERS[status]:
+    if to not in TRANSITIONS[status]:
         raise conflict(f"Image status transition from {status} to {to} is not allowed")

@@ -15,7 +15,7 @@ def format_time(time_us: int) -> str:
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def parsed(text: str) -> int:
+def parse_time(text: str) -> int:
     """Parse an ISO 8601 time, UTC by default, into microseconds; or raise Fault 400."""
     try:
         moment = datetime.fromisoformat(text.strip().replace(" ", "+"))

@@ -19,14 +19,14 @@ from imaged.ingest.importer import Importer
 from imaged.ingest.upload import Uploader
 from imaged.service import Service
 
-SIDE_BY_SIDE = 8  # Concurrent jobs; one project may use half of the slots.
+CONCURRENT_JOBS = 8  # Concurrent jobs; one project may use half of the slots.
 
 
-def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
+def create_worker(library: Service) -> tuple[Worker[Service], Uploader]:
     """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
-        library, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=SIDE_BY_SIDE
+        library, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=CONCURRENT_JOBS
     )
     contents = Contents(library)
     uploader = Uploader(library, contents, worker)
@@ -38,7 +38,7 @@ def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
         return await _convert(library, converter, job)
 
     handlers |= {
-        job_queue.INTAKE: JobHandler(upload.abandoned),
+        job_queue.INTAKE: JobHandler(upload.roll_back_abandoned),
         job_queue.IMPORT: JobHandler(importer.perform, importing.on_failure),
         job_queue.ADOPT: JobHandler(locations.adopt, locations.on_adopt_failure),
         job_queue.CONVERT: JobHandler(convert, on_convert_failure),

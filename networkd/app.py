@@ -63,7 +63,7 @@ def routes_of(service: Service) -> list[Route]:
     return [route for part in parts for route in part.routes()]
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Networking API application.
 
     `address` (`http://host:port`) is the base URL to use when a request does not specify one.

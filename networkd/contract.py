@@ -118,7 +118,7 @@ class RouterPort(msgspec.Struct, frozen=True):
     cidrs: tuple[str, ...] = ()  # CIDRs of the subnets attached to this port.
 
 
-class FloatingAddress(msgspec.Struct, frozen=True):
+class FloatingIp(msgspec.Struct, frozen=True):
     """A floating IP: a two-way translation between an external and an internal address."""
 
     id: str
@@ -170,7 +170,7 @@ class Router(msgspec.Struct, frozen=True):
     gateway_addresses: tuple[str, ...] = ()  # Next hops of the default routes.
     translate: bool = True  # enable_snat
     routes: tuple[Route, ...] = ()
-    floating: tuple[FloatingAddress, ...] = ()
+    floating: tuple[FloatingIp, ...] = ()
     forwardings: tuple[Forwarding, ...] = ()
     project_id: str = ""
 

@@ -48,7 +48,7 @@ class Attribute(NamedTuple):
     put: bool = True
 
 
-def wrong(name: str, value: object, reason: str) -> NetworkFault:
+def invalid_value(name: str, value: object, reason: str) -> NetworkFault:
     """Return the 400 fault for an invalid value, truncating long values."""
     value_text = repr(value)
     if len(value_text) > 120:
@@ -66,11 +66,11 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
 
     def convert(value: Any, name: str) -> str:
         if not isinstance(value, str):
-            raise wrong(name, value, "is not a valid string")
+            raise invalid_value(name, value, "is not a valid string")
         if not least <= len(value) <= most:
-            raise wrong(name, value, f"must have {least} to {most} characters")
+            raise invalid_value(name, value, f"must have {least} to {most} characters")
         if "\0" in value or any("\ud800" <= character <= "\udfff" for character in value):
-            raise wrong(name, value, "contains an invalid character")
+            raise invalid_value(name, value, "contains an invalid character")
         return value
 
     return convert
@@ -86,7 +86,7 @@ def plain(most: int = 255) -> Convert:
     def convert(value: Any, name: str) -> str:
         string: str = inner(value, name)
         if CONTROL.search(string):
-            raise wrong(name, value, "contains a control character")
+            raise invalid_value(name, value, "contains a control character")
         return string
 
     return convert
@@ -120,7 +120,7 @@ def boolean(value: Any, name: str) -> bool:
             return True
         if read in FALSE:
             return False
-    raise wrong(name, value, "cannot be converted to boolean")
+    raise invalid_value(name, value, "cannot be converted to boolean")
 
 
 def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
@@ -131,9 +131,9 @@ def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
         if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,12}", value):
             number = int(value)
         if isinstance(number, bool) or not isinstance(number, int):
-            raise wrong(name, value, "is not an integer")
+            raise invalid_value(name, value, "is not an integer")
         if not least <= number <= most:
-            raise wrong(name, value, f"is not between {least} and {most}")
+            raise invalid_value(name, value, f"is not between {least} and {most}")
         return number
 
     return convert
@@ -148,7 +148,7 @@ def choice(*values: Any) -> Convert:
             or not isinstance(value, str | int | None)
             or value not in values
         ):
-            raise wrong(name, value, f"is not in {list(values)}")
+            raise invalid_value(name, value, f"is not in {list(values)}")
         return value
 
     return convert
@@ -157,7 +157,7 @@ def choice(*values: Any) -> Convert:
 def uuid(value: Any, name: str) -> str:
     """Validate a UUID."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
-        raise wrong(name, value, "is not a valid UUID")
+        raise invalid_value(name, value, "is not a valid UUID")
     return value
 
 
@@ -168,7 +168,7 @@ def address(value: Any, name: str) -> str:
             return str(ipaddress.ip_address(value))
         except ValueError:
             pass
-    raise wrong(name, value, "is not a valid IP address")
+    raise invalid_value(name, value, "is not a valid IP address")
 
 
 def cidr(value: Any, name: str) -> str:
@@ -180,7 +180,7 @@ def cidr(value: Any, name: str) -> str:
                 return str(ipaddress.ip_network(value, strict=False))
         except ValueError:
             pass
-    raise wrong(name, value, "is not a valid IP subnet")
+    raise invalid_value(name, value, "is not a valid IP subnet")
 
 
 def address_or_cidr(value: Any, name: str) -> str:
@@ -196,7 +196,7 @@ def mac(value: Any, name: str) -> str:
         or int(normalised[:2], 16) & 1
         or normalised == "00:00:00:00:00:00"
     ):
-        raise wrong(name, value, "is not a valid MAC address")
+        raise invalid_value(name, value, "is not a valid MAC address")
     return normalised
 
 
@@ -205,7 +205,7 @@ def dns_name(value: Any, name: str) -> str:
     hostname: str = plain(255)(value, name)
     labels = hostname.removesuffix(".").split(".")
     if hostname and not all(LABEL.fullmatch(label) for label in labels):
-        raise wrong(name, value, "is not a valid DNS name")
+        raise invalid_value(name, value, "is not a valid DNS name")
     return hostname.lower()
 
 
@@ -213,7 +213,7 @@ def dns_domain(value: Any, name: str) -> str:
     """Validate a DNS domain, which must be empty or end with a dot."""
     domain = dns_name(value, name)
     if domain and not domain.endswith("."):
-        raise wrong(name, value, "is not a fully qualified name: it must end with a dot")
+        raise invalid_value(name, value, "is not a fully qualified name: it must end with a dot")
     return domain
 
 
@@ -224,12 +224,12 @@ def array(inner: Convert, *, most: int = LIST_MAX, unique: bool = True) -> Conve
         if value is None:
             return []
         if not isinstance(value, list):
-            raise wrong(name, value, "is not a list")
+            raise invalid_value(name, value, "is not a list")
         if len(value) > most:
-            raise wrong(name, value, f"has more than {most} items")
+            raise invalid_value(name, value, f"has more than {most} items")
         items = [inner(item, name) for item in value]
         if unique and len({repr(item) for item in items}) != len(items):
-            raise wrong(name, value, "has duplicate items")
+            raise invalid_value(name, value, "has duplicate items")
         return items
 
     return convert
@@ -240,13 +240,13 @@ def record(fields: Mapping[str, Convert], *required: str) -> Convert:
 
     def convert(value: Any, name: str) -> dict[str, Any]:
         if not isinstance(value, dict):
-            raise wrong(name, value, "is not a dictionary")
+            raise invalid_value(name, value, "is not a dictionary")
         unknown = sorted(set(value) - set(fields))
         if unknown:
-            raise wrong(name, unknown[0], "is not expected here")
+            raise invalid_value(name, unknown[0], "is not expected here")
         for key in required:
             if key not in value:
-                raise wrong(name, value, f"lacks {key}")
+                raise invalid_value(name, value, f"lacks {key}")
         return {key: fields[key](item, f"{name}.{key}") for key, item in value.items()}
 
     return convert
@@ -257,7 +257,7 @@ def plain_object(value: Any, name: str) -> dict[str, Any]:
     if value is None:
         return {}
     if not isinstance(value, dict) or len(repr(value)) > 4096 or "\\x00" in repr(value):
-        raise wrong(name, value, "is not a valid dictionary")
+        raise invalid_value(name, value, "is not a valid dictionary")
     return value
 
 
@@ -271,23 +271,25 @@ def any_of(*inner: Convert) -> Convert:
             except NetworkFault:
                 if number == len(inner) - 1:
                     raise
-        raise wrong(name, value, "is not valid")  # Reached only if no converters were given.
+        raise invalid_value(
+            name, value, "is not valid"
+        )  # Reached only if no converters were given.
 
     return convert
 
 
-def nothing_but(supported: Any) -> Convert:
+def only_value(supported: Any) -> Convert:
     """Return a converter that accepts one value, because no others are implemented."""
 
     def convert(value: Any, name: str) -> Any:
         if value != supported:
-            raise wrong(name, value, f"is not supported, only {supported!r} is")
+            raise invalid_value(name, value, f"is not supported, only {supported!r} is")
         return supported
 
     return convert
 
 
-def decoded(
+def decode_attributes(
     attributes: Mapping[str, Attribute], body: Mapping[str, Any], *, new: bool
 ) -> dict[str, Any]:
     """Validate and normalise a resource body, adding defaults if `new` is true.
@@ -318,7 +320,7 @@ def decoded(
 
 def read_only(value: Any, name: str) -> Any:
     """Reject any value. This is the converter for read-only attributes."""
-    raise wrong(name, value, "cannot be set")
+    raise invalid_value(name, value, "cannot be set")
 
 
-SHOWN_ONLY = Attribute(read_only, post=False, put=False)
+READ_ONLY = Attribute(read_only, post=False, put=False)

@@ -36,7 +36,7 @@ class NetworkFault(Fault):
         self.kind = self.code = kind
 
 
-class Absent(NetworkFault, NotFound):
+class ResourceNotFound(NetworkFault, NotFound):
     """A 404 error for a resource that does not exist or is not visible."""
 
 
@@ -55,7 +55,7 @@ def error_response(fault: Fault) -> Response:
     )
 
 
-def bad(message: str, kind: str = "BadRequest") -> NetworkFault:
+def bad_request(message: str, kind: str = "BadRequest") -> NetworkFault:
     """Return a 400 fault for an invalid request."""
     return NetworkFault(400, kind, message)
 
@@ -75,13 +75,15 @@ def in_use(kind: str, message: str) -> NetworkFault:
     return InUse(409, kind, message)
 
 
-def absent(resource_name: str, name: str) -> NetworkFault:
+def resource_not_found(resource_name: str, name: str) -> NetworkFault:
     """Return a 404 fault with Neutron's wording.
 
     `resource_name` is the readable resource type, such as "Security group".
     """
     kind = "".join(word.capitalize() if word.islower() else word for word in resource_name.split())
-    return Absent(404, f"{kind}NotFound", f"{resource_name} {name[:80]} could not be found.")
+    return ResourceNotFound(
+        404, f"{kind}NotFound", f"{resource_name} {name[:80]} could not be found."
+    )
 
 
 def over_quota(*resources: str) -> NetworkFault:

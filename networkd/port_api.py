@@ -21,12 +21,12 @@ from networkd.api.listing import View
 from networkd.api.ports import HOST_ID, Ports, port_view
 from networkd.api.resource import pop_owner_project, target_of, touch
 from networkd.contract import Subnet
-from networkd.converters import decoded
+from networkd.converters import decode_attributes
 from networkd.db import networks, ports, security_groups
-from networkd.fault import absent, in_use
+from networkd.fault import in_use, resource_not_found
 from networkd.hostsync import sent_state
 from networkd.hostsync.desired_state import subnet_of
-from networkd.hostsync.invalidation import changing, tell
+from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.ipam import quarantine
 from networkd.service import Service
 from networkd.states import PortEvent
@@ -97,7 +97,7 @@ class PortAPI:
         condition = table.c.id.in_(ids) if ids else usable
         statement = sa.select(table).where(condition).order_by(table.c.created_us, table.c.id)
         visible = [
-            row for row in await rows.fetch_all(db, statement) if networks.may_see(caller, row)
+            row for row in await rows.fetch_all(db, statement) if networks.is_visible(caller, row)
         ]
         return [
             candidate for candidate in await _networks(db, visible) if ids or candidate.subnet_ids
@@ -215,15 +215,15 @@ class PortAPI:
         if address:
             body["fixed_ips"] = [{"ip_address": address}]
         values = {
-            **decoded(self._ports.attributes, body, new=True),
+            **decode_attributes(self._ports.attributes, body, new=True),
             "project_id": pop_owner_project(caller, {"project_id": project_id}),
             **_bound(binding),
         }
         (name,) = await self._ports.make(db, caller, [(values, list(body))])
-        await tell(db, self._service, "port", name)
+        await notify_hosts(db, self._service, "port", name)
         row = await ports.get(db, name)
-        addresses = (await ports.addresses_of(db, [name])).get(name, [])
-        members = (await ports.groups_of(db, [name])).get(name, [])
+        addresses = (await ports.get_addresses(db, [name])).get(name, [])
+        members = (await ports.get_group_ids(db, [name])).get(name, [])
         return _port(port_view(row, addresses, members))
 
     async def bind_port(
@@ -304,7 +304,7 @@ class PortAPI:
         for table in (ports.TABLE, router.router):
             if await rows.by_id(db, table, resource_id) is not None:
                 raise in_use("PortInUse", f"{resource_id} is there.")
-        await sent_state.remember(db, host, [resource_id])
+        await sent_state.record_sent(db, host, [resource_id])
         await self._service.changes.add(db, [host])
 
     async def set_groups(
@@ -358,7 +358,7 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
         row["id"] for row in group_rows if row["name"] == name
     ]
     if not fitting:
-        raise absent("Security group", name)
+        raise resource_not_found("Security group", name)
     if len(fitting) > 1:
         raise in_use(
             "NoUniqueMatch",
@@ -370,7 +370,7 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
 
 async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network]:
     """Convert network rows to `Network` values, with subnets listed oldest first."""
-    carried = await networks.carried(db)
+    carried = await networks.get_physical_mtus(db)
     subnets: dict[str, list[str]] = {row["id"]: [] for row in network_rows}
     for subnet in await rows.filter_in(
         db, network.subnet, "network_id", subnets, "created_us", "id"

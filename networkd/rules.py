@@ -206,7 +206,7 @@ GROUPS = (
     Rule("remove_addresses", MEMBER),
 )
 
-OTHERS = (
+OTHER_RULES = (
     Rule("get_agent", ADMIN),
     Rule("update_agent", ADMIN),
     Rule("delete_agent", ADMIN),
@@ -243,4 +243,4 @@ TAGS = tuple(
     for verb in ("create", "get", "update", "delete")
 )
 
-RULES = (*BASE, *NETWORKS, *PORTS, *ROUTERS, *GROUPS, *OTHERS, *TAGS)
+RULES = (*BASE, *NETWORKS, *PORTS, *ROUTERS, *GROUPS, *OTHER_RULES, *TAGS)

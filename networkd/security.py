@@ -10,8 +10,8 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Any
 
-from networkd.converters import integer, wrong
-from networkd.fault import NetworkFault, bad
+from networkd.converters import integer, invalid_value
+from networkd.fault import NetworkFault, bad_request
 from networkd.protocols import NUMBERS, number_of
 
 WITH_PORTS = frozenset({"tcp", "udp", "sctp", "dccp", "udplite", "6", "17", "132", "33", "136"})
@@ -21,7 +21,7 @@ ONLY_V6 = frozenset(
     {"41", "43", "44", "58", "59", "60"}
     | {"icmpv6", "ipv6-encap", "ipv6-frag", "ipv6-icmp", "ipv6-nonxt", "ipv6-opts", "ipv6-route"}
 )
-SAME = (
+IDENTITY_FIELDS = (
     "direction",
     "ethertype",
     "protocol",
@@ -29,7 +29,7 @@ SAME = (
     "port_range_max",
     "remote_ip_prefix",
 )
-SAME_ALL = (*SAME, "remote_group_id", "remote_address_group_id")
+ALL_IDENTITY_FIELDS = (*IDENTITY_FIELDS, "remote_group_id", "remote_address_group_id")
 
 
 def protocol(value: Any, name: str) -> str | None:
@@ -47,7 +47,7 @@ def protocol(value: Any, name: str) -> str | None:
     if text.isascii() and text.isdigit() and len(text) < 4 and int(text) < 256:
         return str(int(text))
     del name
-    raise bad(
+    raise bad_request(
         f"Security group rule protocol {str(value)[:80]} not supported. Only protocol values "
         f"{sorted(NUMBERS)} and integer representations [0 to 255] are supported.",
         "SecurityGroupRuleInvalidProtocol",
@@ -71,7 +71,7 @@ def ethertype(value: Any, name: str) -> str:
     )
     if normalised is None:
         del name
-        raise bad(
+        raise bad_request(
             f"Security group rule for ethertype '{str(value)[:80]}' not supported. Allowed "
             "values are ['IPv4', 'IPv6'].",
             "SecurityGroupRuleInvalidEtherType",
@@ -90,12 +90,12 @@ def prefix(value: Any, name: str) -> str | None:
         try:
             net = ipaddress.ip_network(value, strict=False)
         except ValueError:
-            raise wrong(name, value, "is not a valid CIDR") from None
+            raise invalid_value(name, value, "is not a valid CIDR") from None
         return value if "/" in value else str(net)
-    raise wrong(name, value, "is not a valid CIDR")
+    raise invalid_value(name, value, "is not a valid CIDR")
 
 
-def normal(text: str | None) -> str | None:
+def normalize_prefix(text: str | None) -> str | None:
     """Return a prefix with its host bits cleared."""
     return None if text is None else str(ipaddress.ip_network(text, strict=False))
 
@@ -166,18 +166,21 @@ def _check_icmp(low: int | None, high: int | None) -> None:
 
 
 def _bad(kind: str, message: str) -> NetworkFault:
-    return bad(message, f"SecurityGroup{kind}")
+    return bad_request(message, f"SecurityGroup{kind}")
 
 
-def same(rule: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+def are_equivalent(rule: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
     """Return True if two rules of a group are equivalent."""
-    return all(_shape(name, rule) == _shape(name, other) for name in SAME_ALL)
+    return all(
+        _comparable_value(name, rule) == _comparable_value(name, other)
+        for name in ALL_IDENTITY_FIELDS
+    )
 
 
-def _shape(name: str, rule: Mapping[str, Any]) -> Any:
+def _comparable_value(name: str, rule: Mapping[str, Any]) -> Any:
     value = rule[name]
     if name == "remote_ip_prefix":
-        cidr = normal(value)
+        cidr = normalize_prefix(value)
         return None if cidr in {"0.0.0.0/0", "::/0"} else cidr
     if name == "protocol" and value is not None:
         # Neutron accepts `ip` beside a rule without a protocol, such as the default egress rule.

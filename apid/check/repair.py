@@ -105,7 +105,7 @@ async def close_export(services: Services, about: Row) -> None:
 async def recompute_status(services: Services, about: Row) -> None:
     """Recompute a volume's status from its attachments."""
     async with services.write(about["id"]) as db:
-        await attachments.settle_status(db, services.block, about["id"])
+        await attachments.recompute_status(db, services.block, about["id"])
 
 
 class Kind(NamedTuple):
@@ -264,7 +264,7 @@ async def create_allocation(services: Services, about: Row) -> None:
     async with services.write(about["id"]) as db:
         server = await servers.get(db, about["id"])
         host = await hosts.get_by_name(db, server["host"] or "")
-        if host is not None and not await claims.of(db, server["id"]):
+        if host is not None and not await claims.get_allocations(db, server["id"]):
             needed = (await select_host.build_request_spec(db, server)).resources
             owner = {
                 "kind": "INSTANCE",

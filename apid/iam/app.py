@@ -20,7 +20,7 @@ from apid.iam.operation import Operation
 from apid.iam.request import IamRequest, Result, not_built
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
-from authd.accounts.members import changed
+from authd.accounts.members import invalidate_permissions
 from authd.service import Service as Authority
 from core.api import query_protocol
 from core.api.app import ApiConventions, App
@@ -127,7 +127,7 @@ class QueryApi:
         """Assign an account number, and invalidate cached keys of the account."""
         async with self._authority.database.write() as db:
             number = await numbers.ensure_number(db, self._authority.env, project_id)
-            await changed(db, project_id, self._authority.now_us())
+            await invalidate_permissions(db, project_id, self._authority.now_us())
         return number
 
 
@@ -170,7 +170,7 @@ async def for_stack(
         async with authority.database.write() as db:
             number = await numbers.ensure_number(db, authority.env, project_id)
             if action == "CreateUser":  # The account may have just received its number.
-                await changed(db, project_id, authority.now_us())
+                await invalidate_permissions(db, project_id, authority.now_us())
             request = IamRequest(authority, db, KeyReply("", identity), number, parameters, {})
             return await operation.handler(request) or {}
     except Refused as error:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 
-from authd.credential.access_keys import holder_of
+from authd.credential.access_keys import get_key_holder
 from authd.service import Service
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
@@ -43,7 +43,7 @@ def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
             text = f"Credential should be scoped to correct service: '{service}'."
             raise QueryFault("SignatureDoesNotMatch", text, 403)
         token = request.header("x-amz-security-token") or ""
-        holder = await holder_of(authority, scope[0], token)
+        holder = await get_key_holder(authority, scope[0], token)
         if holder is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)

@@ -215,7 +215,7 @@ async def list_groups_of(request: IamRequest) -> Result:
 async def join(request: IamRequest) -> Result:
     """Handle AddUserToGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
-    await members.join(request.db, request.authority, group, user)
+    await members.add_to_group(request.db, request.authority, group, user)
     await check_together(request, user)
     return None
 
@@ -223,7 +223,7 @@ async def join(request: IamRequest) -> Result:
 async def leave(request: IamRequest) -> Result:
     """Handle RemoveUserFromGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
-    await members.leave(request.db, request.authority, group, user)
+    await members.remove_from_group(request.db, request.authority, group, user)
     return None
 
 

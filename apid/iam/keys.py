@@ -14,7 +14,7 @@ import msgspec
 from apid.iam.entities import get_entity
 from apid.iam.operation import Operation, changing, listing
 from apid.iam.request import IamRequest, Result, format_time, invalid
-from authd.accounts.members import USER, changed
+from authd.accounts.members import USER, invalidate_permissions
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
 from core.errors import Refused
@@ -29,7 +29,7 @@ ACTIVE = "Active"
 
 async def _keys(request: IamRequest, user: Row) -> list[Row]:
     """Return the user's EC2 credentials, decrypted."""
-    return await credentials.of_user(
+    return await credentials.list_for_user(
         request.db, request.authority.vault, user["id"], credentials.EC2
     )
 
@@ -100,7 +100,7 @@ async def update(request: IamRequest) -> Result:
     row, status = await _get_key(request), request.text("Status", STATUSES)
     extra = {**row["extra"], STATUS: status}
     await rows.update(request.db, credentials.TABLE, row["id"], {"extra": extra})
-    await changed(request.db, request.project_id, request.authority.now_us())
+    await invalidate_permissions(request.db, request.project_id, request.authority.now_us())
     return None
 
 

@@ -279,7 +279,7 @@ async def list_holders(request: IamRequest) -> Result:
     entity_filter = request.text(
         "EntityFilter", re.compile("User|Role|Group|LocalManagedPolicy|AWSManagedPolicy"), "User"
     )
-    entity_rows = await policies.holders(request.db, request.project_id, row["id"])
+    entity_rows = await policies.attached_entities(request.db, request.project_id, row["id"])
     if "EntityFilter" in request.given:
         entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
     page_rows, more = request.page().of(entity_rows, "id")

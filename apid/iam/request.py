@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from authd import times
 from authd.accounts import policies, principals
 from authd.service import Service
-from authd.times import instant
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
 from core.errors import Refused
@@ -161,7 +161,7 @@ class IamRequest(NamedTuple):
         _read(policy.parse_trust, text)
         _read(policy.check_trust_keys, policy.parse_trust(text))
         principal_names = policy.principals_in(text)
-        ids = await principals.ids_of(self.db, principal_names)
+        ids = await principals.resolve_ids(self.db, principal_names)
         _read(partial(policy.check_principals_exist, principal_names), ids)
         return {"trust": text, "trusted": policy.people_of(principal_names, ids)}
 
@@ -215,4 +215,4 @@ def render_document(text: str) -> str:
 
 def format_time(us: int) -> str:
     """Format a time in microseconds for a response, truncated to seconds."""
-    return instant(us - us % 1_000_000).partition(".")[0] + "Z"
+    return times.format_time(us - us % 1_000_000).partition(".")[0] + "Z"

@@ -139,7 +139,7 @@ async def _role(request: IamRequest, text: str) -> Row | None:
         or SHORT_NAME.fullmatch(parsed_arn.name) is None
     ):
         raise invalid(f"{text[:300]} is invalid")
-    project_id = await numbers.project_of(request.db, parsed_arn.account)
+    project_id = await numbers.get_project_id(request.db, parsed_arn.account)
     filters = {"project_id": project_id, "kind": members.ROLE, "lookup": parsed_arn.name.lower()}
     for row in await rows.filter_by(request.db, members.TABLE, **filters):
         if arn(parsed_arn.account, "role", row) == text:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from apid.operate.app import PREFIX as OPERATE_PREFIX
-from authd.app import PREFIX, open_authority
-from authd.bootstrap import Plan, add_new_services, bootstrap, follow_address
+from authd.app import PREFIX, open_service
+from authd.bootstrap import Plan, add_new_services, bootstrap, update_endpoint_address
 from authd.service import Service
 from blockd.app import PREFIX as VOLUME_PREFIX
 from computed.app import PREFIX as COMPUTE_PREFIX
@@ -67,7 +67,7 @@ async def open_identity(
     keys.create(installation.keys, env)
     keyring = Keyring(installation.keys)
     keyring.load()
-    authority = await open_authority(
+    authority = await open_service(
         env,
         database,
         keyring,
@@ -80,5 +80,5 @@ async def open_identity(
     if is_alone(
         installation, config
     ):  # Several nodes may serve one catalog, each at a different address.
-        await follow_address(authority, plan, config.former)
+        await update_endpoint_address(authority, plan, config.former)
     return authority

@@ -10,7 +10,7 @@ from core.api.app import App
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
-from networkd.app import PREFIX, make_app, prepare
+from networkd.app import PREFIX, create_app, prepare
 from networkd.port_api import PortAPI
 from networkd.rules import RULES
 from networkd.service import Service
@@ -39,5 +39,5 @@ async def open_networks(
     )
     await prepare(service)
     address = api_url(config)
-    app = make_app(service, authenticator(authority, TYPE, PREFIX), address)
+    app = create_app(service, authenticator(authority, TYPE, PREFIX), address)
     return Networks(app, PortAPI(service))

@@ -12,7 +12,7 @@ from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.assignment import grants
 from authd.authentication import authenticator
-from authd.credential.access_keys import signer_of
+from authd.credential.access_keys import get_signer
 from authd.identity import users
 from authd.login.methods import find_user
 from authd.login.scope import Name
@@ -139,6 +139,6 @@ async def open_stacks(
     await prepare(service)
     app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
     by_token = authenticator(authority, QUERY_TYPE, QUERY_PREFIX)
-    signed = signature_authenticator(authority.env, by_token, partial(signer_of, authority))
+    signed = signature_authenticator(authority.env, by_token, partial(get_signer, authority))
     query_app = make_query_app(service, signed, api_url(config))
     return Stacks(app, query_app, service, worker_of(service))

@@ -1,7 +1,7 @@
 """Storage of the IAM users, groups and roles of an account.
 
 An IAM user is an identity user with no role and no password, so it can only sign requests. Deleting
-or disabling that identity user revokes its keys. Every permission change is published by `changed`,
+or disabling that identity user revokes its keys. Every permission change is published by `invalidate_permissions`,
 so it takes effect as fast as a key revocation.
 """
 
@@ -24,12 +24,12 @@ from core.sql.rows import Row
 
 TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"
-OF_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
-GROUPS_OF_USER_MAX = 10
+PER_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
+GROUPS_PER_USER_MAX = 10
 SETTLED_US = 2_000_000  # Time for any lookup that began before a change to finish.
 
 
-def absent(kind: str, name: str) -> Refused:
+def no_such_entity(kind: str, name: str) -> Refused:
     """Return the NoSuchEntity error for a missing entity."""
     return Refused("NoSuchEntity", f"The {kind} with name {name} cannot be found.")
 
@@ -47,7 +47,7 @@ async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
     """
     matches = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
     if not matches:
-        raise absent(kind, name)
+        raise no_such_entity(kind, name)
     return matches[0]
 
 
@@ -64,8 +64,8 @@ async def create(db: Connection, authority: Service, row: Row) -> Row:
             "EntityAlreadyExists", f"{kind.capitalize()} with name {name} already exists."
         )
     of_kind = (TABLE.c.project_id == project_id, TABLE.c.kind == kind)
-    if await rows.count(db, TABLE, *of_kind) >= OF_ACCOUNT_MAX[kind]:
-        text = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {OF_ACCOUNT_MAX[kind]}"
+    if await rows.count(db, TABLE, *of_kind) >= PER_ACCOUNT_MAX[kind]:
+        text = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
         raise Refused("LimitExceeded", text)
     now_us = authority.now_us()
     entity: Row = {
@@ -125,7 +125,7 @@ async def update(db: Connection, authority: Service, row: Row, changes: Row) -> 
             user_changes = {"name": _identity_name(new)}
             await rows.update(db, users.TABLE, row["id"], user_changes)
     await rows.update(db, TABLE, row["id"], {**changes, "lookup": new["lookup"]})
-    await changed(db, row["project_id"], authority.now_us())
+    await invalidate_permissions(db, row["project_id"], authority.now_us())
     return new
 
 
@@ -148,10 +148,10 @@ async def delete(db: Connection, authority: Service, row: Row) -> None:
     if row["kind"] == USER:
         await users.delete(db, await users.get(db, entity_id), authority.now_us())
     await rows.delete(db, TABLE, TABLE.c.id == entity_id)
-    await changed(db, row["project_id"], authority.now_us())
+    await invalidate_permissions(db, row["project_id"], authority.now_us())
 
 
-async def changed(db: Connection, project_id: str, now_us: int) -> None:
+async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -> None:
     """Invalidate the cached permissions of all keys of an account.
 
     An account has at most one such revocation event.
@@ -176,7 +176,7 @@ async def delete_of_project(db: Connection, project_id: str, now_us: int) -> Non
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def join(db: Connection, authority: Service, group: Row, user: Row) -> None:
+async def add_to_group(db: Connection, authority: Service, group: Row, user: Row) -> None:
     """Add a user to a group.
 
     The operation is idempotent.
@@ -186,14 +186,14 @@ async def join(db: Connection, authority: Service, group: Row, user: Row) -> Non
     """
     if await rows.count(db, membership, *_pair(group, user)):
         return
-    if await rows.count(db, membership, membership.c.user_id == user["id"]) >= GROUPS_OF_USER_MAX:
-        text = f"Cannot exceed quota for GroupsPerUser: {GROUPS_OF_USER_MAX}"
+    if await rows.count(db, membership, membership.c.user_id == user["id"]) >= GROUPS_PER_USER_MAX:
+        text = f"Cannot exceed quota for GroupsPerUser: {GROUPS_PER_USER_MAX}"
         raise Refused("LimitExceeded", text)
     await rows.insert(db, membership, {"group_id": group["id"], "user_id": user["id"]})
-    await changed(db, user["project_id"], authority.now_us())
+    await invalidate_permissions(db, user["project_id"], authority.now_us())
 
 
-async def leave(db: Connection, authority: Service, group: Row, user: Row) -> None:
+async def remove_from_group(db: Connection, authority: Service, group: Row, user: Row) -> None:
     """Remove a user from a group.
 
     Raises:
@@ -202,7 +202,7 @@ async def leave(db: Connection, authority: Service, group: Row, user: Row) -> No
     if not await rows.delete(db, membership, *_pair(group, user)):
         text = f"The user with name {user['name']} is not in the group {group['name']}."
         raise Refused("NoSuchEntity", text)
-    await changed(db, user["project_id"], authority.now_us())
+    await invalidate_permissions(db, user["project_id"], authority.now_us())
 
 
 def _pair(group: Row, user: Row) -> tuple[sa.ColumnElement[bool], sa.ColumnElement[bool]]:

@@ -28,7 +28,7 @@ async def ensure_number(db: Connection, env: Env, project_id: str) -> str:
     return number
 
 
-async def project_of(db: Connection, number: str) -> str:
+async def get_project_id(db: Connection, number: str) -> str:
     """Return the ID of the project with this account number, or ""."""
     row = await rows.fetch_one(db, sa.select(account.c.id).where(account.c.number == number))
     return "" if row is None else str(row["id"])

@@ -23,7 +23,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE, VERSIONS = policy, policy_version
-OF_ACCOUNT_MAX = 1500
+PER_ACCOUNT_MAX = 1500
 VERSIONS_MAX = 5
 ATTACHED_MAX = 10
 # AWS quotas, in characters excluding white space.
@@ -41,7 +41,7 @@ BUILT_IN = {
 }
 
 
-def _absent(name: str) -> Refused:
+def _no_such_policy(name: str) -> Refused:
     return Refused("NoSuchEntity", f"Policy {name} does not exist or is not attachable.")
 
 
@@ -52,7 +52,7 @@ async def get(db: Connection, project_id: str, name: str) -> Row:
     """Return a managed policy by name, or raise Refused (NoSuchEntity)."""
     matches = await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower())
     if not matches:
-        raise _absent(name)
+        raise _no_such_policy(name)
     return matches[0]
 
 
@@ -66,8 +66,8 @@ async def create(db: Connection, authority: Service, row: Row, document: str) ->
     if await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower()):
         text = f"A policy called {name} already exists. Duplicate names are not allowed."
         raise Refused("EntityAlreadyExists", text)
-    if await rows.count(db, TABLE, TABLE.c.project_id == project_id) >= OF_ACCOUNT_MAX:
-        text = f"Cannot exceed quota for PoliciesPerAccount: {OF_ACCOUNT_MAX}"
+    if await rows.count(db, TABLE, TABLE.c.project_id == project_id) >= PER_ACCOUNT_MAX:
+        text = f"Cannot exceed quota for PoliciesPerAccount: {PER_ACCOUNT_MAX}"
         raise Refused("LimitExceeded", text)
     now_us = authority.now_us()
     policy_row: Row = {
@@ -137,7 +137,7 @@ async def set_default(db: Connection, authority: Service, row: Row, number: int)
     """Set the default version of a policy."""
     changes = {"default_version": number, "updated_us": authority.now_us()}
     await rows.update(db, TABLE, row["id"], changes)
-    await members.changed(db, row["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, row["project_id"], authority.now_us())
 
 
 async def delete_version(db: Connection, row: Row, number: int) -> None:
@@ -169,7 +169,7 @@ async def attach(db: Connection, authority: Service, holder: Row, policy_id: str
         text = f"Cannot exceed quota for PoliciesPer{holder['kind'].capitalize()}: {ATTACHED_MAX}"
         raise Refused("LimitExceeded", text)
     await rows.insert(db, attachment, {"member_id": holder["id"], "policy_id": policy_id})
-    await members.changed(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
 
 
 async def detach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
@@ -177,7 +177,7 @@ async def detach(db: Connection, authority: Service, holder: Row, policy_id: str
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if not await rows.delete(db, attachment, *same):
         raise Refused("NoSuchEntity", f"The policy was not attached to {holder['name']}.")
-    await members.changed(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
 
 
 async def attached_count(db: Connection, policy_id: str) -> int:
@@ -208,7 +208,7 @@ async def attached(db: Connection, holder: Row) -> list[Row]:
     return sorted(policy_rows, key=lambda row: str(row["name"]))
 
 
-async def holders(db: Connection, project_id: str, policy_id: str) -> list[Row]:
+async def attached_entities(db: Connection, project_id: str, policy_id: str) -> list[Row]:
     """Return the account's entities that a policy is attached to."""
     ids = sa.select(attachment.c.member_id).where(attachment.c.policy_id == policy_id)
     query = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
@@ -244,7 +244,7 @@ async def put_inline(
     await rows.delete(db, inline_policy, *same)
     row = {"member_id": holder["id"], "name": name, "document": document}
     await rows.insert(db, inline_policy, row)
-    await members.changed(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
 
 
 async def get_inline(db: Connection, holder: Row, name: str) -> Row:
@@ -261,7 +261,7 @@ async def delete_inline(db: Connection, authority: Service, holder: Row, name: s
     await get_inline(db, holder, name)
     same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
     await rows.delete(db, inline_policy, *same)
-    await members.changed(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
 
 
 # -- effective policies ---------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from core.sql.rows import Row
 Ids = dict[tuple[str, str, str], str]  # IDs by (scope of the name, entity type, name).
 
 
-async def ids_of(
+async def resolve_ids(
     db: Connection, principals: Collection[PrincipalName]
 ) -> dict[str, tuple[str, ...]]:
     """Return the IDs of each principal, keyed by its text in the policy.
@@ -41,7 +41,7 @@ async def ids_of(
     homes = {
         row["id"]: row for row in await rows.filter_in(db, project, "id", project_ids.values())
     }
-    people = await _people(db, principals, homes)
+    people = await _identity_users(db, principals, homes)
     iam_entities = await _members(db, principals, homes)
     resolved: dict[str, tuple[str, ...]] = {}
     for principal in principals:
@@ -61,7 +61,7 @@ async def ids_of(
     return {text: ids for text, ids in resolved.items() if ids}
 
 
-async def _people(
+async def _identity_users(
     db: Connection, principals: Collection[PrincipalName], homes: dict[str, Row]
 ) -> Ids:
     """Return identity users by ID, and by name in the domains of these projects."""

@@ -67,7 +67,7 @@ def issue_session(
     return IssuedSession(access, base64.b64encode(sealed).decode(), session)
 
 
-def opened(vault: Vault, access: str, token: str) -> Session | None:
+def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
     """Decrypt a session token, or return None if it is invalid for the access key."""
     if len(token) > TOKEN_CHARS_MAX or not access.startswith(ACCESS):
         return None

@@ -10,11 +10,11 @@ from typing import Any
 
 from authd.assignment import grants, roles
 from authd.credential import application_credentials
-from authd.credential.delegation import refuse_for_application_credentials
+from authd.credential.delegation import reject_for_application_credentials
 from authd.identity import users
-from authd.login.known_addresses import asker_of
+from authd.login.known_addresses import login_source_of
 from authd.service import Service
-from authd.times import instant, parsed
+from authd.times import format_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.listing import collection
@@ -86,7 +86,7 @@ def _plain_rule(row: Row) -> dict[str, Any]:
     return {name: row[name] for name in ("id", "service", "path", "method")}
 
 
-def time_of(text: str | None, now_us: int) -> int | None:
+def parse_expiry(text: str | None, now_us: int) -> int | None:
     """Parse an expiry time to microseconds, or return None if there is none.
 
     Raises:
@@ -94,7 +94,7 @@ def time_of(text: str | None, now_us: int) -> int | None:
     """
     if text is None:
         return None
-    us = parsed(text)
+    us = parse_time(text)
     if us is None:
         raise bad_request(
             "Timestamp not in expected format. The server could not comply with the request "
@@ -137,12 +137,12 @@ class ApplicationCredentials:
             "system": None,
             "roles": [
                 {"id": role["id"], "name": role["name"], "domain_id": role["domain_id"] or None}
-                for role in await application_credentials.roles_of(db, row["id"])
+                for role in await application_credentials.get_roles(db, row["id"])
             ],
             "links": {"self": self_url},
         }
         if row["limited"]:
-            rule_rows = await application_credentials.rules_of(db, row["id"])
+            rule_rows = await application_credentials.get_rules(db, row["id"])
             body["access_rules"] = [_plain_rule(rule) for rule in rule_rows]
         return body
 
@@ -151,7 +151,7 @@ class ApplicationCredentials:
         own_id = call.identity.application_credential_id
         if own_id and change:
             change = not (await application_credentials.get(db, own_id))["unrestricted"]
-        refuse_for_application_credentials(call.identity, change=change)
+        reject_for_application_credentials(call.identity, change=change)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List a user's application credentials."""
@@ -196,13 +196,13 @@ class ApplicationCredentials:
             "project_id": identity.project_id,
             "name": attributes["name"],
             "hash": await self._authority.hasher.hash(
-                secret, asker_of(call.request.peer, identity.user_id)
+                secret, login_source_of(call.request.peer, identity.user_id)
             ),
             "description": attributes.get("description"),
             "unrestricted": attributes.get("unrestricted") or False,
             "limited": bool(attributes.get("access_rules")),
             "created_us": now_us,
-            "expires_us": time_of(attributes.get("expires_at"), now_us),
+            "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
         }
         rules = [
             {**rule, "id": self._authority.new_id()} if rule.keys() >= PARTS else rule
@@ -240,7 +240,7 @@ class ApplicationCredentials:
             return sorted(allowed)
         requested_ids: set[str] = set()
         for role_ref in requested_roles:
-            requested_ids |= await roles.closure(db, (await role_of(db, role_ref))["id"])
+            requested_ids |= await roles.closure(db, (await get_role(db, role_ref))["id"])
         if not requested_ids <= allowed:
             raise bad_request("Cannot create an application credential with unassigned role.")
         return sorted(requested_ids)
@@ -274,7 +274,7 @@ class ApplicationCredentials:
             await application_credentials.delete(db, row, self._authority.now_us())
 
 
-async def role_of(db: Connection, role_ref: dict[str, str]) -> Row:
+async def get_role(db: Connection, role_ref: dict[str, str]) -> Row:
     """Return a role by ID, or a global role by name.
 
     Raises:
@@ -290,7 +290,7 @@ async def role_of(db: Connection, role_ref: dict[str, str]) -> Row:
 
 def format_expiry(us: int | None) -> str | None:
     """Format an application credential's expiry in UTC without a zone suffix."""
-    return None if us is None else instant(us).removesuffix("Z")
+    return None if us is None else format_time(us).removesuffix("Z")
 
 
 class AccessRules:
@@ -311,7 +311,7 @@ class AccessRules:
     async def _user_id(self, db: Connection, call: ApiRequest) -> str:
         user_id = call.variables["user_id"]
         call.allow(user={"id": user_id})
-        refuse_for_application_credentials(call.identity, change=False)
+        reject_for_application_credentials(call.identity, change=False)
         return str((await users.get(db, user_id))["id"])
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:

@@ -50,14 +50,14 @@ class RoleAssignments:
             if query.flag("include_subtree"):
                 top = await projects.get(db, query.get("scope.project.id") or "")
                 subtree = [top["id"], *(row["id"] for row in await projects.subtree(db, top))]
-            matches = await granted(db, query, subtree)
+            matches = await find_grants(db, query, subtree)
             if query.flag("effective"):
-                matches = assignments.effective(matches, await world_of(db, matches))
+                matches = assignments.effective(matches, await load_graph(db, matches))
             matches = [
                 assignment for assignment in matches if matches_filters(assignment, query, subtree)
             ]
             if call.identity.domain_id:
-                matches = await within(db, matches, call.identity.domain_id)
+                matches = await filter_by_domain(db, matches, call.identity.domain_id)
             names = await Names.of(db, matches) if query.flag("include_names") else None
         self_url = call.url("v3", "role_assignments")
         if call.request.query:
@@ -97,7 +97,7 @@ def check_filters(query: Query) -> None:
             )
 
 
-async def granted(
+async def find_grants(
     db: Connection, query: Query, subtree: Sequence[str] | None
 ) -> Sequence[Assignment]:
     """Return the grants that may match the filters. `matches_filters` does the exact filtering."""
@@ -113,7 +113,7 @@ async def granted(
     for kind in ("project", "domain"):
         target_id = query.get(f"scope.{kind}.id")
         if target_id and is_effective and subtree is None:
-            conditions.append(await grants.reaches(db, kind, target_id))
+            conditions.append(await grants.applies_to_target(db, kind, target_id))
         elif target_id and not is_effective:
             conditions += [TABLE.c.target == kind, TABLE.c.target_id.in_(subtree or [target_id])]
     statement = sa.select(TABLE).where(*conditions)
@@ -131,7 +131,7 @@ async def granted(
     return sorted(candidates, key=lambda assignment: assignment[:6])
 
 
-async def world_of(db: Connection, candidates: Sequence[Assignment]) -> AssignmentGraph:
+async def load_graph(db: Connection, candidates: Sequence[Assignment]) -> AssignmentGraph:
     """Load the memberships, subtrees and implied roles needed to expand grants."""
     members = {
         assignment.actor_id: await groups.member_ids(db, assignment.actor_id)
@@ -183,7 +183,7 @@ def matches_filters(assignment: Assignment, query: Query, subtree: Sequence[str]
     )
 
 
-async def within(
+async def filter_by_domain(
     db: Connection, candidates: Sequence[Assignment], domain_id: str
 ) -> Sequence[Assignment]:
     """Return the assignments on a domain and on its projects."""
@@ -202,8 +202,8 @@ async def within(
 async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
     """Fetch rows by ID, in the largest batches that the databases allow."""
     results, sorted_ids = [], sorted(ids)
-    for start in range(0, len(sorted_ids), users.FEW):
-        part = sorted_ids[start : start + users.FEW]
+    for start in range(0, len(sorted_ids), users.ID_BATCH_SIZE):
+        part = sorted_ids[start : start + users.ID_BATCH_SIZE]
         results += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(part)))
     return results
 

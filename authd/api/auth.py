@@ -9,18 +9,18 @@ import msgspec
 from authd.api import domains as domains_api
 from authd.api import projects as projects_api
 from authd.assignment import grants
-from authd.assignment.available_scopes import reachable
+from authd.assignment.available_scopes import list_available
 from authd.catalog import render as catalog_render
-from authd.credential.delegation import refuse_other_tokens
+from authd.credential.delegation import reject_other_tokens
 from authd.credential.trustees import with_trust
 from authd.login import mfa_rules
-from authd.login.auth_result import AuthResult, joined
-from authd.login.methods import METHODS, Attempt, of_identity
+from authd.login.auth_result import AuthResult, combine
+from authd.login.methods import METHODS, Attempt, result_for_identity
 from authd.login.scope import Scope, scope_of
 from authd.service import Service
-from authd.times import instant
+from authd.times import format_time
 from authd.token import revocations, tokens
-from authd.views import Views
+from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
@@ -32,7 +32,7 @@ from core.auth.revocation import AUDIT
 from core.auth.token import NONCE_BYTES, RECEIPT_PREFIX, audit_text, seal, unseal
 from core.errors import Refused
 
-RECEIPT_LIFE_US = 300_000_000
+RECEIPT_LIFETIME_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
 LOGIN = ObjectSchema(
     {
@@ -55,7 +55,7 @@ class Auth:
         self._authority = authority
         self._database = authority.database
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-        self._views = Views(authority)
+        self._views = TokenBodyCache(authority)
 
     def routes(self) -> list[Route]:
         return [
@@ -78,7 +78,7 @@ class Auth:
             return self._receipt(proof)
         if scope.kind == "trust":
             proof = await with_trust(self._authority, proof, scope.name.id or scope.name.name)
-        return await issued(self._authority, call, proof, scope)
+        return await issue_token_response(self._authority, call, proof, scope)
 
     async def _prove(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
         """Combine the results of the receipt and all authentication methods.
@@ -97,7 +97,7 @@ class Auth:
             if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
             result = await method(self._authority, payload, Attempt(call.request.peer, proof))
-            proof = result if proof is None else joined(proof, result)
+            proof = result if proof is None else combine(proof, result)
         assert proof is not None
         return proof
 
@@ -119,7 +119,7 @@ class Auth:
         now_us = self._authority.now_us()
         if now_us >= receipt.expires_us or self._authority.revoked.revoked(receipt):
             raise unauthorized("The auth receipt is invalid or expired.")
-        earlier = await of_identity(self._authority, receipt)
+        earlier = await result_for_identity(self._authority, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
     def _receipt(self, proof: AuthResult) -> ApiResponse:
@@ -136,7 +136,7 @@ class Auth:
             user_domain_id=proof.user["domain_id"],
             methods=proof.methods,
             issued_us=proof.read_us or now_us,
-            expires_us=now_us + RECEIPT_LIFE_US,
+            expires_us=now_us + RECEIPT_LIFETIME_US,
             audit_ids=(audit_text(self._authority.env.random_bytes(16)),),
         )
         key = self._authority.keyring.primary
@@ -150,8 +150,8 @@ class Auth:
                     "name": proof.user["name"],
                     "domain": {"id": proof.user["domain_id"]},
                 },
-                "issued_at": instant(identity.issued_us),
-                "expires_at": instant(identity.expires_us),
+                "issued_at": format_time(identity.issued_us),
+                "expires_at": format_time(identity.expires_us),
             },
             "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(proof.user["options"])),
         }
@@ -195,24 +195,24 @@ class Auth:
         """Revoke the subject token, but not the tokens derived from it."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
-        refuse_other_tokens(call.identity, subject)
+        reject_other_tokens(call.identity, subject)
         async with self._database.write() as db:
             now_us = self._authority.now_us()
-            login = revocations.log_in_of(subject)
-            await revocations.add_part(db, login, AUDIT, subject.audit_id, now_us)
+            login = revocations.parent_mark_of(subject)
+            await revocations.add_under_parent(db, login, AUDIT, subject.audit_id, now_us)
 
     # -- scopes available to the caller -----------------------------------------------------------
 
     async def catalog(self, call: ApiRequest) -> dict[str, Any]:
         """Return the service catalog for the caller's token."""
         async with self._database.read() as db:
-            entries = await catalog_render.of(db, call.identity)
+            entries = await catalog_render.catalog_for(db, call.identity)
         return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the enabled projects on which the caller has a role."""
         async with self._database.read() as db:
-            project_rows = await reachable(
+            project_rows = await list_available(
                 db, call.identity.user_id, "project", groups_of(call.identity)
             )
         enabled = [row for row in project_rows if row["enabled"]]
@@ -221,7 +221,7 @@ class Auth:
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """List the enabled domains on which the caller has a role."""
         async with self._database.read() as db:
-            domain_rows = await reachable(
+            domain_rows = await list_available(
                 db, call.identity.user_id, "domain", groups_of(call.identity)
             )
         enabled = [row for row in domain_rows if row["enabled"]]
@@ -240,11 +240,11 @@ def groups_of(identity: Identity) -> tuple[str, ...]:
     return identity.federation[2] if identity.federation else ()
 
 
-async def issued(
+async def issue_token_response(
     authority: Service, call: ApiRequest, proof: AuthResult, scope: Scope
 ) -> ApiResponse:
     """Issue a token and return the response that carries it."""
     async with authority.database.read() as db:
         identity = await tokens.identity_for(authority, db, proof, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
-    return ApiResponse(body, 201, (("X-Subject-Token", tokens.sealed(authority, identity)),))
+    return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(authority, identity)),))

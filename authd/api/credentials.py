@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from authd.credential import credentials
-from authd.credential.delegation import refuse_any
+from authd.credential.delegation import reject_any
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
@@ -36,8 +36,8 @@ EC2_CREATE = ObjectSchema({"tenant_id": ID}, ["tenant_id"])
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
 EC2 = credentials.EC2
-ASKED_AT_ONCE = 50  # Policy checks to run before yielding to other tasks.
-OPENED_AT_ONCE = 100
+POLICY_BATCH_SIZE = 50  # Policy checks to run before yielding to other tasks.
+DECRYPT_BATCH_SIZE = 100
 
 
 def may_use(call: ApiRequest, row: Row) -> bool:
@@ -105,22 +105,26 @@ class Credentials:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the credentials that the caller may see."""
         call.allow(credential={"user_id": call.identity.user_id})
-        refuse_any(call.identity)
+        reject_any(call.identity)
         filters = call.query.exact("user_id", "type")
         async with self._database.read() as db:
             holders = (
-                [filters["user_id"]] if "user_id" in filters else await credentials.holders(db)
+                [filters["user_id"]]
+                if "user_id" in filters
+                else await credentials.list_user_ids(db)
             )
         visible_user_ids = [
             user_id
-            async for user_id in in_turns(holders, ASKED_AT_ONCE)
+            async for user_id in in_turns(holders, POLICY_BATCH_SIZE)
             if call.is_allowed("identity:get_credential", credential={"user_id": user_id})
         ]
         async with self._database.read() as db:
-            credential_rows = await credentials.of_users(db, visible_user_ids, filters.get("type"))
+            credential_rows = await credentials.list_for_users(
+                db, visible_user_ids, filters.get("type")
+            )
         visible = [
-            credentials.opened(self._vault, row)
-            async for row in in_turns(credential_rows, OPENED_AT_ONCE)
+            credentials.decrypt_row(self._vault, row)
+            async for row in in_turns(credential_rows, DECRYPT_BATCH_SIZE)
         ]
         return collection(call, "credentials", visible, render)
 
@@ -128,7 +132,7 @@ class Credentials:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
         attributes = call.part("credential")
         call.allow(credential={"user_id": attributes["user_id"]})
-        refuse_any(call.identity)
+        reject_any(call.identity)
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._authority.new_id(),
@@ -142,7 +146,7 @@ class Credentials:
             check_project(call, row["project_id"])
             blob = credentials.ec2_blob(row["blob"])
             row["id"] = credentials.ec2_id(blob["access"])
-            if any(blob.get(name) for name in credentials.BOUND):
+            if any(blob.get(name) for name in credentials.DELEGATION_FIELDS):
                 raise bad_request("An EC2 credential cannot name a delegation by itself.")
         async with self._database.write() as db:
             await users.get(db, row["user_id"])
@@ -154,7 +158,7 @@ class Credentials:
         async with self._database.read() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
         call.allow(credential={"user_id": row["user_id"]})
-        refuse_any(call.identity)
+        reject_any(call.identity)
         return {"credential": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
@@ -164,7 +168,7 @@ class Credentials:
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
-            refuse_any(call.identity)
+            reject_any(call.identity)
             if "user_id" in changes:
                 call.allow(credential={"user_id": changes["user_id"]})
                 await users.get(db, changes["user_id"])
@@ -187,7 +191,7 @@ class Credentials:
         if not was or "blob" not in changes:
             return
         old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(changes["blob"])
-        for name in credentials.BOUND:
+        for name in credentials.DELEGATION_FIELDS:
             if old.get(name) != new.get(name):
                 raise bad_request(f"{name} can not be updated for credential")
 
@@ -196,7 +200,7 @@ class Credentials:
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
-            refuse_any(call.identity)
+            reject_any(call.identity)
             await credentials.delete(db, row, self._authority.now_us())
 
 
@@ -221,18 +225,18 @@ class Ec2Credentials:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List a user's EC2 credentials."""
         call.allow()
-        refuse_any(call.identity)
+        reject_any(call.identity)
         user_id = call.variables["user_id"]
         async with self._database.read() as db:
             await users.get(db, user_id)
-            credential_rows = await credentials.of_user(db, self._vault, user_id, EC2)
+            credential_rows = await credentials.list_for_user(db, self._vault, user_id, EC2)
         return collection(call, "credentials", credential_rows, render_ec2)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an access key and a secret for a user in a project."""
         user_id, project_id = call.variables["user_id"], call.body["tenant_id"]
         call.allow(credential={"user_id": user_id})
-        refuse_any(call.identity)
+        reject_any(call.identity)
         check_project(call, project_id)
         blob = {
             "access": self._authority.new_id(),
@@ -264,7 +268,7 @@ class Ec2Credentials:
 
     def _check(self, call: ApiRequest, row: Row) -> None:
         call.allow(credential={"user_id": row["user_id"]})
-        refuse_any(call.identity)
+        reject_any(call.identity)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an EC2 credential by its access key."""

@@ -58,16 +58,16 @@ class DomainOptions:
             domain_id = await self._domain_id(db, call)
             config = call.part("config")
             domain_options.check(config)
-            before = await domain_options.of(db, domain_id)
+            before = await domain_options.get_options(db, domain_id)
             await domain_options.remove(db, domain_id)
             await domain_options.store(db, self._authority.vault, domain_id, config)
-            stored = await domain_options.of(db, domain_id)
+            stored = await domain_options.get_options(db, domain_id)
         return ApiResponse({"config": stored}, 200 if before else 201)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show all options of a domain, one group of options, or a single option."""
         async with self._database.read() as db:
-            config = await domain_options.of(db, await self._domain_id(db, call))
+            config = await domain_options.get_options(db, await self._domain_id(db, call))
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.part(config, section, option)}
 
@@ -79,11 +79,13 @@ class DomainOptions:
             config = call.part("config")
             if section is not None:
                 domain_options.check_name(section, option)
-                config = within(config, section, option)
-                domain_options.part(await domain_options.of(db, domain_id), section, option)
+                config = expand_config(config, section, option)
+                domain_options.part(
+                    await domain_options.get_options(db, domain_id), section, option
+                )
             domain_options.check(config)
             await domain_options.store(db, self._authority.vault, domain_id, config)
-            stored = await domain_options.of(db, domain_id)
+            stored = await domain_options.get_options(db, domain_id)
         return {"config": stored}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -92,7 +94,9 @@ class DomainOptions:
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
             if section is not None:
-                domain_options.part(await domain_options.of(db, domain_id), section, option)
+                domain_options.part(
+                    await domain_options.get_options(db, domain_id), section, option
+                )
             await domain_options.remove(db, domain_id, section, option)
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
@@ -120,7 +124,7 @@ class DomainOptions:
         return {"config": {option: requirements[option]}}
 
 
-def within(body: dict[str, Any], section: str, option: str | None) -> dict[str, Any]:
+def expand_config(body: dict[str, Any], section: str, option: str | None) -> dict[str, Any]:
     """Expand a request body for one group or option into a full configuration.
 
     Raises:

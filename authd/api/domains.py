@@ -80,7 +80,7 @@ class Domains:
             filters["id"] = scope_domain_id
         async with self._database.read() as db:
             domain_rows = await rows.filter_by(db, domains.TABLE, is_domain=True, **filters)
-            domain_rows = await tags.joined(db, domain_rows)
+            domain_rows = await tags.with_tags(db, domain_rows)
         return collection(call, "domains", domain_rows, render, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -99,14 +99,14 @@ class Domains:
         async with self._database.write() as db:
             await domains.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
-            row["tags"] = await tags.of(db, row["id"])
+            row["tags"] = await tags.get_tags(db, row["id"])
         return {"domain": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a domain."""
         async with self._database.read() as db:
             row = await domains.get(db, call.variables["domain_id"])
-            row["tags"] = await tags.of(db, row["id"])
+            row["tags"] = await tags.get_tags(db, row["id"])
         call.allow(domain=row)
         return {"domain": render(call, row)}
 
@@ -129,7 +129,7 @@ class Domains:
             await domains.update(db, row, changes, self._authority.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
-            changes["tags"] = await tags.of(db, row["id"])
+            changes["tags"] = await tags.get_tags(db, row["id"])
         return {"domain": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:

@@ -140,7 +140,7 @@ class EndpointGroups:
         """List the projects associated with an endpoint group."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            project_rows = await endpoint_filters.projects_of(
+            project_rows = await endpoint_filters.get_projects(
                 db, GROUP_LINKS, endpoint_group_id=row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")
@@ -166,7 +166,7 @@ class EndpointGroups:
         """Check that an endpoint group is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
-            if not await endpoint_filters.linked(db, GROUP_LINKS, **pair):
+            if not await endpoint_filters.is_linked(db, GROUP_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
         return {"project_endpoint_group": pair}
 
@@ -180,7 +180,7 @@ class EndpointGroups:
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            group_rows = await endpoint_filters.groups_of(db, project["id"])
+            group_rows = await endpoint_filters.get_project_groups(db, project["id"])
         return collection(call, "endpoint_groups", group_rows, render, "name")
 
 
@@ -212,7 +212,7 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            endpoint_rows = await endpoint_filters.endpoints_of(db, project["id"])
+            endpoint_rows = await endpoint_filters.get_project_endpoints(db, project["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
@@ -230,7 +230,7 @@ class ProjectEndpoints:
         """Check that an endpoint is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
-            if not await endpoint_filters.linked(db, ENDPOINT_LINKS, **pair):
+            if not await endpoint_filters.is_linked(db, ENDPOINT_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
 
     async def remove(self, call: ApiRequest) -> None:
@@ -243,7 +243,7 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            project_rows = await endpoint_filters.projects_of(
+            project_rows = await endpoint_filters.get_projects(
                 db, ENDPOINT_LINKS, endpoint_id=row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")

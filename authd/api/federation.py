@@ -9,10 +9,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd.api.auth import groups_of, issued
+from authd.api.auth import groups_of, issue_token_response
 from authd.api.domains import render as domain_shown
 from authd.api.projects import render as project_shown
-from authd.assignment.available_scopes import reachable
+from authd.assignment.available_scopes import list_available
 from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
@@ -455,8 +455,8 @@ class FederatedLogin:
             raise unauthorized()
         idp_id, protocol_id = call.variables["idp_id"], call.variables["protocol_id"]
         claims = await self._authority.oidc.claims(idp_id, token.strip())
-        proof = await users.prove(self._authority, idp_id, protocol_id, claims)
-        return await issued(self._authority, call, proof, Scope("unscoped"))
+        proof = await users.authenticate(self._authority, idp_id, protocol_id, claims)
+        return await issue_token_response(self._authority, call, proof, Scope("unscoped"))
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that the caller may scope to."""
@@ -468,7 +468,9 @@ class FederatedLogin:
 
     async def _reachable(self, call: ApiRequest, kind: str) -> dict[str, Any]:
         async with self._authority.database.read() as db:
-            scope_rows = await reachable(db, call.identity.user_id, kind, groups_of(call.identity))
+            scope_rows = await list_available(
+                db, call.identity.user_id, kind, groups_of(call.identity)
+            )
         renderer = project_shown if kind == "project" else domain_shown
         return collection(call, f"{kind}s", [row for row in scope_rows if row["enabled"]], renderer)
 

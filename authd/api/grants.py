@@ -165,7 +165,7 @@ class Grants:
                 inherited=self._inherited(call),
                 now_us=now_us,
             )
-            for user_id in await grants.users_of(db, subject.actor):
+            for user_id in await grants.get_user_ids(db, subject.actor):
                 await application_credentials.delete_with_lost_roles(db, user_id, now_us)
 
 

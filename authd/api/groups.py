@@ -213,7 +213,7 @@ class Groups:
             filters, scope_domain_id = call.query.exact("name"), call.identity.domain_id
             group_rows = [
                 group
-                for group in await groups.of_user(db, user["id"])
+                for group in await groups.list_for_user(db, user["id"])
                 if filters.get("name", group["name"]) == group["name"]
                 and (not scope_domain_id or group["domain_id"] == scope_domain_id)
             ]

@@ -16,18 +16,18 @@ from core.sql import rows
 from core.sql.rows import Row
 
 LIMIT = integer(-1, 2**31 - 1)
-PLACE: Attributes = {
+SCOPE_ATTRIBUTES: Attributes = {
     "service_id": text(1, 64),
     "region_id": nullable(text(0, 255)),
     "resource_name": text(1, 255),
     "description": nullable(text()),
 }
-REGISTERED: Attributes = {**PLACE, "default_limit": LIMIT}
-NEEDED = ["service_id", "resource_name"]
+REGISTERED: Attributes = {**SCOPE_ATTRIBUTES, "default_limit": LIMIT}
+REQUIRED = ["service_id", "resource_name"]
 REGISTER = ObjectSchema(
     {
         "registered_limits": array(
-            ObjectSchema(REGISTERED, [*NEEDED, "default_limit"], more=False), least=1, most=1000
+            ObjectSchema(REGISTERED, [*REQUIRED, "default_limit"], more=False), least=1, most=1000
         )
     },
     ["registered_limits"],
@@ -38,8 +38,8 @@ UPDATE_REGISTERED = ObjectSchema(
     ["registered_limit"],
     more=False,
 )
-OWNED: Attributes = {
-    **PLACE,
+OWNER_ATTRIBUTES: Attributes = {
+    **SCOPE_ATTRIBUTES,
     "resource_limit": LIMIT,
     "project_id": nullable(ID),
     "domain_id": nullable(ID),
@@ -47,7 +47,9 @@ OWNED: Attributes = {
 CREATE = ObjectSchema(
     {
         "limits": array(
-            ObjectSchema(OWNED, [*NEEDED, "resource_limit"], more=False), least=1, most=1000
+            ObjectSchema(OWNER_ATTRIBUTES, [*REQUIRED, "resource_limit"], more=False),
+            least=1,
+            most=1000,
         )
     },
     ["limits"],
@@ -193,8 +195,8 @@ class Limits:
         async with self._database.read() as db:
             limit_rows = [
                 row
-                for row in await limits.listed(db)
-                if concerns(call.identity, row)
+                for row in await limits.list_all(db)
+                if is_visible(call.identity, row)
                 and all(row[name] == value for name, value in filters.items())
             ]
         return collection(call, "limits", limit_rows, render, "resource_name")
@@ -248,7 +250,7 @@ class Limits:
             await rows.delete(db, limits.LIMITS, limits.LIMITS.c.id == row["id"])
 
 
-def concerns(identity: Identity, row: Row) -> bool:
+def is_visible(identity: Identity, row: Row) -> bool:
     """Return True if a limit is visible to the caller in a listing."""
     if identity.system or {"admin", "service"} & set(identity.roles):
         return True

@@ -25,7 +25,7 @@ CHALLENGE = ("WWW-Authenticate", 'Basic realm="identity"')
 FORM = "application/x-www-form-urlencoded"
 
 
-def refused(status: int, code: str, description: str) -> ApiResponse:
+def error_response(status: int, code: str, description: str) -> ApiResponse:
     """Return an error response in the OAuth format."""
     headers = (*NO_STORE, CHALLENGE) if status == 401 else NO_STORE
     return ApiResponse({"error": code, "error_description": description}, status, headers)
@@ -44,16 +44,18 @@ class OAuth2:
         """Issue an access token for an application credential."""
         fields = form_of(call)
         if fields is None:
-            return refused(
+            return error_response(
                 400, "invalid_request", "The body must be form-encoded, with no repeated fields."
             )
         client = client_of(call.request.header("authorization") or "", fields)
         if client is None:
-            return refused(401, "invalid_client", "Client authentication failed.")
+            return error_response(401, "invalid_client", "Client authentication failed.")
         if "grant_type" not in fields:
-            return refused(400, "invalid_request", "The parameter grant_type is required.")
+            return error_response(400, "invalid_request", "The parameter grant_type is required.")
         if fields["grant_type"] != "client_credentials":
-            return refused(400, "unsupported_grant_type", "Only client_credentials is supported.")
+            return error_response(
+                400, "unsupported_grant_type", "Only client_credentials is supported."
+            )
         credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
         try:
             attempt = methods.Attempt(call.request.peer)
@@ -63,9 +65,9 @@ class OAuth2:
         except Fault as fault:
             if fault.status == 429:
                 raise
-            return refused(401, "invalid_client", "Client authentication failed.")
+            return error_response(401, "invalid_client", "Client authentication failed.")
         lasts_s = (identity.expires_us - identity.issued_us) // 1_000_000
-        token = tokens.sealed(self._authority, identity)
+        token = tokens.encrypt_token(self._authority, identity)
         body = {"access_token": token, "expires_in": lasts_s, "token_type": "Bearer"}
         return ApiResponse(body, 200, NO_STORE)
 

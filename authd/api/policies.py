@@ -6,7 +6,7 @@ from typing import Any
 
 from authd.api import endpoints as endpoint_api
 from authd.catalog import endpoints, policies, regions, services
-from authd.catalog.policies import Place
+from authd.catalog.policies import AssociationTarget
 from authd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import not_found
@@ -24,7 +24,7 @@ CREATE = ObjectSchema(
 UPDATE = ObjectSchema({"policy": ObjectSchema(ATTRIBUTES, least=1)}, ["policy"], more=False)
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
-PLACES = {
+ASSOCIATION_TARGETS = {
     "endpoint": "endpoints/{endpoint_id}",
     "service": "services/{service_id}",
     "region_and_service": "services/{service_id}/regions/{region_id}",
@@ -121,7 +121,7 @@ class EndpointPolicies:
                 self.policy,
             ),
         ]
-        for target_type, path in PLACES.items():
+        for target_type, path in ASSOCIATION_TARGETS.items():
             rule = f"identity:{{}}_policy_association_for_{target_type}"
             item_path = f"{top}/{path}"
             route_list += [
@@ -132,7 +132,7 @@ class EndpointPolicies:
             ]
         return route_list
 
-    async def _place(self, db: Connection, call: ApiRequest) -> tuple[str, Place]:
+    async def _place(self, db: Connection, call: ApiRequest) -> tuple[str, AssociationTarget]:
         """Return the policy ID and association target in the path, or raise a 404 Fault."""
         call.allow()
         row = await policies.get(db, call.variables["policy_id"])
@@ -166,7 +166,7 @@ class EndpointPolicies:
         call.allow()
         async with self._database.read() as db:
             row = await policies.get(db, call.variables["policy_id"])
-            endpoint_rows = await policies.endpoints_of(db, row["id"])
+            endpoint_rows = await policies.get_endpoints(db, row["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def policy(self, call: ApiRequest) -> dict[str, Any]:
@@ -174,7 +174,7 @@ class EndpointPolicies:
         call.allow()
         async with self._database.read() as db:
             endpoint = await endpoints.get(db, call.variables["endpoint_id"])
-            policy_id = await policies.of_endpoint(db, endpoint)
+            policy_id = await policies.get_effective_policy_id(db, endpoint)
             if policy_id is None:
                 raise not_found("policy of endpoint", endpoint["id"])
             return {"policy": render(call, await policies.get(db, policy_id))}

@@ -112,7 +112,7 @@ class Projects:
         if scope_domain_id:
             column_filters["domain_id"] = scope_domain_id
         async with self._database.read() as db:
-            project_rows = await tags.joined(
+            project_rows = await tags.with_tags(
                 db, await rows.filter_by(db, projects.TABLE, **column_filters)
             )
         filters = query.exact(*tags.FILTERS)
@@ -130,7 +130,7 @@ class Projects:
             else:
                 await projects.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
-            row["tags"] = await tags.of(db, row["id"])
+            row["tags"] = await tags.get_tags(db, row["id"])
         return {"project": render(call, row)}
 
     def _new_row(self, call: ApiRequest, attributes: dict[str, Any]) -> Row:
@@ -161,7 +161,7 @@ class Projects:
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
-            body = render(call, {**row, "tags": await tags.of(db, row["id"])})
+            body = render(call, {**row, "tags": await tags.get_tags(db, row["id"])})
             query = call.query
             for field in ("parents", "subtree"):
                 as_list, as_ids = query.flag(f"{field}_as_list"), query.flag(f"{field}_as_ids")
@@ -170,7 +170,7 @@ class Projects:
                 if not as_list and not as_ids:
                     continue
                 find = projects.parents if field == "parents" else projects.subtree
-                relatives = await tags.joined(db, await find(db, row))
+                relatives = await tags.with_tags(db, await find(db, row))
                 if as_list:
                     body[field] = [
                         {"project": render(call, relative)}
@@ -204,7 +204,7 @@ class Projects:
                 await projects.update(db, row, changes, self._authority.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
-            changes["tags"] = await tags.of(db, row["id"])
+            changes["tags"] = await tags.get_tags(db, row["id"])
         return {"project": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:

@@ -10,7 +10,7 @@ import base64
 import binascii
 from typing import Any
 
-from authd.credential.access_keys import signer_of
+from authd.credential.access_keys import get_signer
 from authd.service import Service
 from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
@@ -80,7 +80,7 @@ class Signatures:
         fields = call.body.get("ec2Credentials") or call.body.get("credentials")
         if fields is None:
             raise bad_request("Expecting to find ec2Credentials in the request body.")
-        request = described(fields)
+        request = parse_signed_request(fields)
         secret, identity = await self._signer(request.access)
         try:
             ec2_signature.verify(request, secret, self._authority.now_us() // 1_000_000)
@@ -88,12 +88,12 @@ class Signatures:
             raise unauthorized() from None
         body = await self._render(call, identity)
         assert identity is not None, "the signature of an unknown key never verifies"
-        token = tokens.sealed(self._authority, identity)
+        token = tokens.encrypt_token(self._authority, identity)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
         """Return a key's secret and identity. An unknown key gets a random secret."""
-        signer = await signer_of(self._authority, access)
+        signer = await get_signer(self._authority, access)
         if signer is None:
             return self._authority.env.random_bytes(16).hex(), None
         return signer
@@ -105,7 +105,7 @@ class Signatures:
             return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
-def described(fields: dict[str, Any]) -> SignedRequest:
+def parse_signed_request(fields: dict[str, Any]) -> SignedRequest:
     """Build a SignedRequest from a request body, or raise a 400 Fault."""
     params, headers = fields.get("params", {}), fields.get("headers", {})
     for section in (params, headers):

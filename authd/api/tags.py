@@ -55,14 +55,14 @@ class Tags:
         """List the tags of a project."""
         async with self._database.read() as db:
             row = await self._get(db, call, change=False)
-            return self._body(call, await tags.of(db, row["id"]))
+            return self._body(call, await tags.get_tags(db, row["id"]))
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all tags of a project."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await tags.replace(db, row["id"], call.body["tags"])
-            return self._body(call, await tags.of(db, row["id"]))
+            return self._body(call, await tags.get_tags(db, row["id"]))
 
     async def clear(self, call: ApiRequest) -> None:
         """Remove all tags from a project."""
@@ -73,7 +73,7 @@ class Tags:
         """Check that a project has a tag."""
         async with self._database.read() as db:
             row = await self._get(db, call, change=False)
-            if call.variables["value"] not in await tags.of(db, row["id"]):
+            if call.variables["value"] not in await tags.get_tags(db, row["id"]):
                 raise not_found("project tag", call.variables["value"])
 
     async def add(self, call: ApiRequest) -> ApiResponse:
@@ -85,7 +85,7 @@ class Tags:
                 raise bad_request(
                     "A tag must have 1 to 255 characters and must not contain a comma or slash."
                 )
-            await tags.replace(db, row["id"], [*await tags.of(db, row["id"]), value])
+            await tags.replace(db, row["id"], [*await tags.get_tags(db, row["id"]), value])
         tag_url = call.url("v3", "projects", row["id"], "tags", value)
         return ApiResponse(None, 201, (("Location", tag_url),))
 

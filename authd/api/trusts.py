@@ -6,14 +6,14 @@ from collections.abc import Collection
 from typing import Any
 
 from authd.api import roles as role_api
-from authd.api.application_credentials import role_of, time_of
+from authd.api.application_credentials import get_role, parse_expiry
 from authd.assignment import grants
 from authd.credential import redelegation, trusts
-from authd.credential.delegation import refuse_for_trusts, refuse_other_trusts
+from authd.credential.delegation import reject_for_trusts, reject_other_trusts
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
-from authd.times import instant_or_none
+from authd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection
@@ -66,7 +66,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "project_id": row["project_id"],
         "impersonation": row["impersonation"],
         "remaining_uses": row["remaining_uses"],
-        "expires_at": instant_or_none(row["expires_us"]),
+        "expires_at": format_optional_time(row["expires_us"]),
         "deleted_at": None,
         "redelegation_count": row["redelegation_count"],
         "redelegated_trust_id": row["redelegated_trust_id"],
@@ -103,7 +103,7 @@ class Trusts:
             call.allow("identity:list_trusts_for_trustee", trust=filters)
         else:
             call.allow()
-        refuse_for_trusts(call.identity)
+        reject_for_trusts(call.identity)
         async with self._database.read() as db:
             trust_rows = await rows.filter_by(db, trusts.TABLE, **filters)
         return collection(call, "trusts", trust_rows, render)
@@ -115,7 +115,7 @@ class Trusts:
         """
         attributes, identity = call.part("trust"), call.identity
         call.allow(trust={"trustor_user_id": attributes["trustor_user_id"]})
-        refuse_for_trusts(identity)
+        reject_for_trusts(identity)
         if identity.user_id != attributes["trustor_user_id"]:
             raise forbidden("The authenticated user should match the trustor")
         if attributes.get("project_id") and not attributes.get("roles"):
@@ -132,13 +132,13 @@ class Trusts:
             "redelegation_count": redelegation.depth_of(attributes),
             "redelegated_trust_id": None,
             "created_us": now_us,
-            "expires_us": time_of(attributes.get("expires_at"), now_us),
+            "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
             "extra": extra,
         }
         async with self._database.write() as db:
             await users.get(db, row["trustee_user_id"])
             role_ids = {
-                (await role_of(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
+                (await get_role(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
             }
             source = row
             if identity.trust_id:
@@ -152,13 +152,13 @@ class Trusts:
     ) -> Row:
         """Link a redelegated trust to its parent, and return the root of the chain."""
         parent = await trusts.get(db, parent_id, self._authority.now_us())
-        parent_role_ids = {role["id"] for role in await trusts.roles_of(db, parent_id)}
-        redelegation.check_below(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
+        parent_role_ids = {role["id"] for role in await trusts.get_roles(db, parent_id)}
+        redelegation.check_child(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
         row["redelegated_trust_id"] = parent_id
-        row["redelegation_count"] = redelegation.depth_below(
+        row["redelegation_count"] = redelegation.child_depth(
             parent["redelegation_count"], attributes
         )
-        row["expires_us"] = redelegation.end_below(parent["expires_us"], row["expires_us"])
+        row["expires_us"] = redelegation.child_expiry(parent["expires_us"], row["expires_us"])
         while parent["redelegated_trust_id"]:
             parent = await trusts.get(db, parent["redelegated_trust_id"], self._authority.now_us())
         return parent
@@ -177,7 +177,7 @@ class Trusts:
 
     async def _whole(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """Render a trust with its roles."""
-        role_rows = await trusts.roles_of(db, row["id"])
+        role_rows = await trusts.get_roles(db, row["id"])
         roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
         return {
             **render(call, row),
@@ -190,7 +190,7 @@ class Trusts:
         row = await trusts.get(db, call.variables["trust_id"], self._authority.now_us())
         parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
         call.allow(trust=parties)
-        refuse_for_trusts(call.identity)
+        reject_for_trusts(call.identity)
         return row
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -202,14 +202,14 @@ class Trusts:
         """Delete a trust and all trusts redelegated from it."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            refuse_other_trusts(call.identity, row["redelegated_trust_id"])
+            reject_other_trusts(call.identity, row["redelegated_trust_id"])
             await trusts.delete(db, row["id"], self._authority.now_us())
 
     async def roles(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles that a trust delegates."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            role_rows = await trusts.roles_of(db, row["id"])
+            role_rows = await trusts.get_roles(db, row["id"])
         return collection(call, "roles", role_rows, role_api.render)
 
     async def role(self, call: ApiRequest) -> dict[str, Any]:
@@ -219,7 +219,7 @@ class Trusts:
             row = await self._get(db, call)
             matches = [
                 role_row
-                for role_row in await trusts.roles_of(db, row["id"])
+                for role_row in await trusts.get_roles(db, row["id"])
                 if role_row["id"] == role_id
             ]
         if not matches:

@@ -9,15 +9,15 @@ from typing import Any
 from authd.api import projects as project_api
 from authd.api.projects import default_domain_id
 from authd.assignment import escalation
-from authd.assignment.available_scopes import reachable
+from authd.assignment.available_scopes import list_available
 from authd.credential import trusts
-from authd.credential.delegation import refuse_any
+from authd.credential.delegation import reject_any
 from authd.identity import password_rules, users
 from authd.login import logins
-from authd.login.known_addresses import LoginSource, asker_of
+from authd.login.known_addresses import LoginSource, login_source_of
 from authd.resource import domains, projects, tags
 from authd.service import Service
-from authd.times import instant_or_none, parsed
+from authd.times import format_optional_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
 from core.api.listing import collection
@@ -92,7 +92,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "name": row["name"],
         "domain_id": row["domain_id"],
         "enabled": row["enabled"],
-        "password_expires_at": instant_or_none(row.get("expires_us")),
+        "password_expires_at": format_optional_time(row.get("expires_us")),
         "options": row["options"],
         "links": {"self": call.url("v3", "users", row["id"])},
     }
@@ -183,7 +183,7 @@ class Users:
         if password is None:
             return None
         password_rules.check_strength(self._authority.settings, password)
-        source = asker_of(call.request.peer, call.identity.user_id)
+        source = login_source_of(call.request.peer, call.identity.user_id)
         return await self._authority.hasher.hash(password, source)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -236,7 +236,7 @@ class Users:
         """Change the user's password, authenticated by the old one instead of a token."""
         attributes = call.part("user")
         user_id = call.variables["user_id"]
-        source = asker_of(call.request.peer, user_id)
+        source = login_source_of(call.request.peer, user_id)
         self._authority.hasher.check_capacity(source)
         async with self._database.read() as db:
             row = await rows.by_id(db, users.TABLE, user_id)
@@ -269,7 +269,7 @@ class Users:
             row = await users.get(db, call.variables["user_id"])
             stored = await users.current_password(db, row["id"])
         password = call.part("user")["password"]
-        source = asker_of(call.request.peer, call.identity.user_id)
+        source = login_source_of(call.request.peer, call.identity.user_id)
         if stored is None or not await self._authority.hasher.verify(
             password, stored["hash"], source
         ):
@@ -305,7 +305,7 @@ class Users:
             history = await users.passwords(db, source.name)
         for old in history[: settings.unique_last_password_count]:
             if await self._authority.hasher.verify(password, old["hash"], source):
-                raise password_rules.used_before(settings)
+                raise password_rules.password_reuse_error(settings)
 
     async def revoke(self, call: ApiRequest) -> None:
         """Revoke every token of a user."""
@@ -314,7 +314,7 @@ class Users:
             call.allow()
             if not call.is_allowed("admin_required"):
                 # A delegated caller may not revoke the user's sessions.
-                refuse_any(call.identity)
+                reject_any(call.identity)
             await trusts.revoke_of_user(db, row["id"], self._authority.now_us())
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
@@ -325,7 +325,7 @@ class Users:
         async with self._database.read() as db:
             row = await users.get(db, call.variables["user_id"])
             call.allow(user=policy_target(row))
-            project_rows = await tags.joined(db, await reachable(db, row["id"], "project"))
+            project_rows = await tags.with_tags(db, await list_available(db, row["id"], "project"))
         project_rows = [
             project_row
             for project_row in project_rows
@@ -365,7 +365,7 @@ def expiry_filter(query: Query) -> Callable[[int | None], bool]:
     if expression is None:
         return lambda _: True
     name, _, text = expression.partition(":")
-    compare, threshold_us = COMPARATORS.get(name), parsed(text)
+    compare, threshold_us = COMPARATORS.get(name), parse_time(text)
     if compare is None or threshold_us is None:
         raise bad_request(
             "Expecting password_expires_at as an operator (lt, lte, gt, gte, eq, neq), a "

@@ -42,14 +42,14 @@ def effective(granted: Iterable[Assignment], world: AssignmentGraph) -> list[Ass
     """Return all effective assignments, once for each way in which they are derived."""
     unique: dict[Assignment, None] = {}
     for grant in granted:
-        for placed in _placed(grant, world):
-            for person in _persons(placed, world):
-                for assignment in _roles(person, world):
+        for placed in _expand_targets(grant, world):
+            for person in _expand_actors(placed, world):
+                for assignment in _expand_roles(person, world):
                     unique[assignment] = None
     return list(unique)
 
 
-def _placed(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_targets(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     if not grant.inherited:
         yield grant
         return
@@ -62,7 +62,7 @@ def _placed(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
         )
 
 
-def _persons(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_actors(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     if grant.actor == "user":
         yield grant
         return
@@ -70,7 +70,7 @@ def _persons(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
         yield grant._replace(actor="user", actor_id=user_id, via_group=grant.actor_id)
 
 
-def _roles(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_roles(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     visited, level = {grant.role_id}, [grant.role_id]
     if grant.role_id not in world.domain_roles:
         yield grant

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 TABLE = grants.TABLE
 
 
-async def reachable(
+async def list_available(
     db: Connection, user_id: str, target: str, groups: Iterable[str] = ()
 ) -> list[Row]:
     """Return the projects or domains (per `target`) that a user can scope to, by ID.
@@ -27,7 +27,7 @@ async def reachable(
     columns = TABLE.c.target, TABLE.c.target_id, TABLE.c.inherited, TABLE.c.role_id
     of_user = grants.is_actor(user_id, tuple(groups))
     granted = await rows.fetch_all(db, sa.select(*columns).where(of_user).distinct())
-    counting = await _counting(db, {grant["role_id"] for grant in granted})
+    counting = await _effective_role_ids(db, {grant["role_id"] for grant in granted})
     granted = [grant for grant in granted if grant["role_id"] in counting]
     direct = {
         grant["target_id"]
@@ -39,11 +39,11 @@ async def reachable(
     if target == "project":
         above = {(grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]}
         for kind, name in sorted(above):
-            scope_rows += await _below(db, kind, name)
+            scope_rows += await _descendants(db, kind, name)
     return sorted({row["id"]: row for row in scope_rows}.values(), key=lambda row: str(row["id"]))
 
 
-async def _counting(db: Connection, role_ids: Collection[str]) -> set[str]:
+async def _effective_role_ids(db: Connection, role_ids: Collection[str]) -> set[str]:
     """Return the IDs of the roles that have an effect.
 
     A domain-specific role has one only through the roles that it implies.
@@ -58,7 +58,7 @@ async def _counting(db: Connection, role_ids: Collection[str]) -> set[str]:
     }
 
 
-async def _below(db: Connection, kind: str, name: str) -> list[Row]:
+async def _descendants(db: Connection, kind: str, name: str) -> list[Row]:
     """Return all projects in a domain or under a project."""
     if kind == "domain":
         return await rows.filter_by(db, projects.TABLE, domain_id=name)

@@ -27,7 +27,7 @@ RULE = "identity:change_holder"
 GRANTED = sa.select(
     grants.TABLE.c.target, grants.TABLE.c.target_id, role.role.c.name, role.role.c.domain_id
 ).join(role.role, grants.TABLE.c.role_id == role.role.c.id)
-LENT = (
+DELEGATED_ROLES = (
     sa.select(
         sa.literal("project").label("target"),
         trust.trust.c.project_id.label("target_id"),
@@ -45,7 +45,7 @@ async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
     is_trustee = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(
         None
     )
-    lent = await rows.fetch_all(db, LENT.where(is_trustee).distinct())
+    lent = await rows.fetch_all(db, DELEGATED_ROLES.where(is_trustee).distinct())
     await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + lent)
 
 

@@ -93,14 +93,14 @@ async def revoke(
     await check(db, actor, target, role_id, inherited=inherited)
     row = _row(actor, target, role_id, inherited=inherited)
     await rows.delete(db, TABLE, *_conditions(row))
-    for user_id in await users_of(db, actor):
+    for user_id in await get_user_ids(db, actor):
         if inherited:
             await revocations.add(db, USER, user_id, now_us)
         else:
             await revocations.add(db, GRANT, f"{user_id}/{target[1]}", now_us)
 
 
-async def users_of(db: Connection, actor: Actor) -> list[str]:
+async def get_user_ids(db: Connection, actor: Actor) -> list[str]:
     """Return the actor's user IDs: the user's own ID, or the group's members."""
     if actor[0] == "user":
         return [actor[1]]
@@ -119,7 +119,7 @@ def is_actor(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[
     )
 
 
-async def reaches(db: Connection, target: str, target_id: str) -> sa.ColumnElement[bool]:
+async def applies_to_target(db: Connection, target: str, target_id: str) -> sa.ColumnElement[bool]:
     """Return a condition for the direct and inherited grants that apply to a target."""
     direct = (
         (TABLE.c.target == target)
@@ -154,7 +154,7 @@ async def effective(
     statement = (
         sa.select(role.role)
         .join(TABLE, TABLE.c.role_id == role.role.c.id)
-        .where(is_actor(user_id, group_ids), await reaches(db, target, target_id))
+        .where(is_actor(user_id, group_ids), await applies_to_target(db, target, target_id))
     )
     direct = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     return await with_implied(db, direct)

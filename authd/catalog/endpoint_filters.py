@@ -36,7 +36,7 @@ def _link(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool
     return [table.c[name] == value for name, value in values.items()]
 
 
-async def linked(db: Connection, table: sa.Table, **values: str) -> bool:
+async def is_linked(db: Connection, table: sa.Table, **values: str) -> bool:
     """Return True if a project is associated with an endpoint or endpoint group."""
     statement = sa.select(table).where(*_link(table, values))
     return await rows.fetch_one(db, statement) is not None
@@ -44,7 +44,7 @@ async def linked(db: Connection, table: sa.Table, **values: str) -> bool:
 
 async def link(db: Connection, table: sa.Table, **values: str) -> None:
     """Create a project association, or raise a 409 Fault if it exists."""
-    if await linked(db, table, **values):
+    if await is_linked(db, table, **values):
         raise conflict("Conflict occurred attempting to store a project association - it exists.")
     await rows.insert(db, table, values)
 
@@ -55,7 +55,7 @@ async def unlink(db: Connection, table: sa.Table, **values: str) -> None:
         raise not_found("project association", "/".join(values.values()))
 
 
-async def groups_of(db: Connection, project_id: str) -> list[Row]:
+async def get_project_groups(db: Connection, project_id: str) -> list[Row]:
     """Return a project's endpoint groups, ordered by ID."""
     statement = (
         sa.select(GROUPS)
@@ -66,7 +66,7 @@ async def groups_of(db: Connection, project_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def endpoints_of(db: Connection, project_id: str) -> list[Row]:
+async def get_project_endpoints(db: Connection, project_id: str) -> list[Row]:
     """Return a project's direct and group endpoints, ordered by ID."""
     table = catalog.endpoint
     statement = (
@@ -75,12 +75,12 @@ async def endpoints_of(db: Connection, project_id: str) -> list[Row]:
         .where(ENDPOINT_LINKS.c.project_id == project_id)
     )
     by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
-    for group in await groups_of(db, project_id):
+    for group in await get_project_groups(db, project_id):
         by_id |= {row["id"]: row for row in await in_group(db, group)}
     return [by_id[name] for name in sorted(by_id)]
 
 
-async def projects_of(db: Connection, table: sa.Table, **values: str) -> list[Row]:
+async def get_projects(db: Connection, table: sa.Table, **values: str) -> list[Row]:
     """Return the projects associated with an endpoint or endpoint group."""
     projects = project.project
     statement = (
@@ -94,5 +94,5 @@ async def projects_of(db: Connection, table: sa.Table, **values: str) -> list[Ro
 
 async def visible(db: Connection, project_id: str) -> list[Row]:
     """Return the endpoints in a project's catalog: its associated ones, or else all."""
-    associated = await endpoints_of(db, project_id) if project_id else []
+    associated = await get_project_endpoints(db, project_id) if project_id else []
     return associated or await rows.filter_by(db, catalog.endpoint)

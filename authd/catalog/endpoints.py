@@ -11,7 +11,7 @@ from core.sql.rows import Row
 
 TABLE = catalog.endpoint
 # The placeholders allowed in a URL; see `authd.catalog.render`.
-KNOWN = {"project_id": "p", "tenant_id": "p", "user_id": "u"}
+URL_PLACEHOLDERS = {"project_id": "p", "tenant_id": "p", "user_id": "u"}
 
 
 async def get(db: Connection, endpoint_id: str) -> Row:
@@ -24,7 +24,7 @@ async def get(db: Connection, endpoint_id: str) -> Row:
 
 def check_url(url: str) -> None:
     """Raise a 400 Fault if the URL has an unknown placeholder."""
-    filled = catalogs.filled(url, KNOWN)
+    filled = catalogs.expand_url(url, URL_PLACEHOLDERS)
     if filled is None or "$(" in filled or "%(" in filled:
         raise bad_request(f"Invalid URL for an endpoint: {url[:200]}")
 

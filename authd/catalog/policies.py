@@ -15,7 +15,7 @@ TABLE = policy.policy
 LINKS = policy.policy_association
 
 # `endpoint_id`, `service_id` and `region_id`; "" where a key does not apply.
-Place = dict[str, str]
+AssociationTarget = dict[str, str]
 
 
 async def get(db: Connection, policy_id: str) -> Row:
@@ -26,30 +26,32 @@ async def get(db: Connection, policy_id: str) -> Row:
     return row
 
 
-def _at(target: Place) -> list[sa.ColumnElement[bool]]:
+def _target_conditions(target: AssociationTarget) -> list[sa.ColumnElement[bool]]:
     return [LINKS.c[name] == value for name, value in target.items()]
 
 
-async def link(db: Connection, policy_id: str, target: Place) -> None:
+async def link(db: Connection, policy_id: str, target: AssociationTarget) -> None:
     """Associate a policy with a target, replacing the target's previous policy."""
-    await rows.delete(db, LINKS, *_at(target))
+    await rows.delete(db, LINKS, *_target_conditions(target))
     await rows.insert(db, LINKS, {**target, "policy_id": policy_id})
 
 
-async def check(db: Connection, policy_id: str, target: Place) -> None:
+async def check(db: Connection, policy_id: str, target: AssociationTarget) -> None:
     """Raise a 404 Fault unless the policy is associated with the target."""
-    statement = sa.select(LINKS).where(*_at(target), LINKS.c.policy_id == policy_id)
+    statement = sa.select(LINKS).where(*_target_conditions(target), LINKS.c.policy_id == policy_id)
     if await rows.fetch_one(db, statement) is None:
         raise not_found("policy association", policy_id)
 
 
-async def unlink(db: Connection, policy_id: str, target: Place) -> None:
+async def unlink(db: Connection, policy_id: str, target: AssociationTarget) -> None:
     """Delete a policy association, or raise a 404 Fault."""
-    if not await rows.delete(db, LINKS, *_at(target), LINKS.c.policy_id == policy_id):
+    if not await rows.delete(
+        db, LINKS, *_target_conditions(target), LINKS.c.policy_id == policy_id
+    ):
         raise not_found("policy association", policy_id)
 
 
-async def endpoints_of(db: Connection, policy_id: str) -> list[Row]:
+async def get_endpoints(db: Connection, policy_id: str) -> list[Row]:
     """Return the endpoints that a policy applies to.
 
     The most specific association of each endpoint takes precedence.
@@ -57,11 +59,11 @@ async def endpoints_of(db: Connection, policy_id: str) -> list[Row]:
     return [
         endpoint
         for endpoint in await rows.filter_by(db, catalog.endpoint)
-        if await of_endpoint(db, endpoint) == policy_id
+        if await get_effective_policy_id(db, endpoint) == policy_id
     ]
 
 
-async def of_endpoint(db: Connection, endpoint: Row) -> str | None:
+async def get_effective_policy_id(db: Connection, endpoint: Row) -> str | None:
     """Return the ID of an endpoint's effective policy, or None.
 
     The search order is the endpoint, its service in its region or an ancestor region, then its
@@ -75,7 +77,9 @@ async def of_endpoint(db: Connection, endpoint: Row) -> str | None:
         region_id = region["parent_region_id"] if region else None
     places.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
     for target in places:
-        association = await rows.fetch_one(db, sa.select(LINKS.c.policy_id).where(*_at(target)))
+        association = await rows.fetch_one(
+            db, sa.select(LINKS.c.policy_id).where(*_target_conditions(target))
+        )
         if association is not None:
             return str(association["policy_id"])
     return None

@@ -43,14 +43,14 @@ async def update(db: Connection, old: Row, changes: Row) -> None:
     parent_id = changes.get("parent_region_id")
     if parent_id is not None:
         await get(db, parent_id)
-        if parent_id in await below(db, old["id"]):
+        if parent_id in await subtree_ids(db, old["id"]):
             raise bad_request(
                 f"The specified parent region {parent_id} would create a circular region hierarchy."
             )
     await rows.update(db, TABLE, old["id"], changes)
 
 
-async def below(db: Connection, region_id: str) -> list[str]:
+async def subtree_ids(db: Connection, region_id: str) -> list[str]:
     """Return the IDs of a region and its descendants, nearest first."""
     region_ids, level = [region_id], [region_id]
     while level:
@@ -68,7 +68,7 @@ async def delete(db: Connection, row: Row) -> None:
     Raises:
         Fault: One of the regions has endpoints or registered limits (403).
     """
-    ids = await below(db, row["id"])
+    ids = await subtree_ids(db, row["id"])
     endpoint, registered = catalog.endpoint, limit.registered_limit
     for table in (endpoint, registered):
         used = sa.select(table.c.id).where(table.c.region_id.in_(ids))

@@ -14,7 +14,7 @@ from core.sql.database import Connection
 VARIABLE = re.compile(r"[$%]\(([a-z_]+)\)s")
 
 
-async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
+async def catalog_for(db: Connection, identity: Identity) -> list[dict[str, Any]]:
     """Return the enabled services and endpoints that the identity's project sees.
 
     Endpoints that need a project ID are omitted if the identity has no project.
@@ -24,7 +24,7 @@ async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
         values |= {"project_id": identity.project_id, "tenant_id": identity.project_id}
     endpoints: dict[str, list[dict[str, Any]]] = {}
     for row in await endpoint_filters.visible(db, identity.project_id):
-        url = filled(row["url"], values)
+        url = expand_url(row["url"], values)
         if row["enabled"] and url is not None:
             endpoints.setdefault(row["service_id"], []).append(
                 {
@@ -46,7 +46,7 @@ async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
     ]
 
 
-def filled(url: str, values: dict[str, str]) -> str | None:
+def expand_url(url: str, values: dict[str, str]) -> str | None:
     """Fill a URL's `$(…)s` and `%(…)s` placeholders, or return None if one is unknown."""
     if any(match[1] not in values for match in VARIABLE.finditer(url)):
         return None

@@ -1,7 +1,7 @@
 """Resolution of access keys to identities.
 
-`signer_of` resolves identity users, which are authorized by their roles in every service.
-`holder_of` is for the object store, which also accepts IAM users and temporary keys.
+`get_signer` resolves identity users, which are authorized by their roles in every service.
+`get_key_holder` is for the object store, which also accepts IAM users and temporary keys.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from authd.credential import credentials, trusts
 from authd.login import methods
 from authd.login.auth_result import AuthResult
 from authd.login.scope import Name, Scope
-from authd.service import TOKEN_LIFE_S, Service
+from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.application_credential import application_credential
 from authd.tables.project import project
 from authd.token import tokens
@@ -29,7 +29,7 @@ INACTIVE = "Inactive"
 STATUS = "status"  # Key in a credential's `extra`. Any value but INACTIVE means active.
 
 
-async def signer_of(authority: Service, access: str) -> tuple[str, Identity] | None:
+async def get_signer(authority: Service, access: str) -> tuple[str, Identity] | None:
     """Return an access key's secret and identity, or None if the key is not valid.
 
     The key has its user's current roles on its project. If it was created through a trust or
@@ -51,7 +51,7 @@ async def signer_of(authority: Service, access: str) -> tuple[str, Identity] | N
             proof = proof._replace(application_credential=row)
         elif key["trust_id"]:
             row = await rows.by_id(db, trusts.TABLE, key["trust_id"])
-            if row is None or trusts.ended(row, authority.now_us()):
+            if row is None or trusts.has_ended(row, authority.now_us()):
                 return None
             proof = proof._replace(trust=row)
         scope = Scope("project", Name(id=key["project_id"]))
@@ -64,7 +64,7 @@ async def signer_of(authority: Service, access: str) -> tuple[str, Identity] | N
     return key["secret"], msgspec.structs.replace(identity, access_key=access)
 
 
-async def holder_of(authority: Service, access: str, token: str = "") -> KeyReply | None:
+async def get_key_holder(authority: Service, access: str, token: str = "") -> KeyReply | None:
     """Return the secret and signer of an access key and optional session token.
 
     Return None if the key is not valid.
@@ -73,17 +73,17 @@ async def holder_of(authority: Service, access: str, token: str = "") -> KeyRepl
     expiry to the client.
     """
     if not token:
-        return await _of_key(authority, access)
-    session = sessions.opened(authority.vault, access, token)
-    parent = None if session is None else await _of_key(authority, session.parent)
+        return await _lookup_access_key(authority, access)
+    session = sessions.decrypt_session(authority.vault, access, token)
+    parent = None if session is None else await _lookup_access_key(authority, session.parent)
     if session is None or parent is None:
         return None
     if session.role_id:
-        return await _of_role(authority, session, parent)
+        return await _lookup_role_session(authority, session, parent)
     return msgspec.structs.replace(parent, secret=session.secret, ends_us=session.ends_us)
 
 
-async def _of_key(authority: Service, access: str) -> KeyReply | None:
+async def _lookup_access_key(authority: Service, access: str) -> KeyReply | None:
     async with authority.database.read() as db:
         key = await credentials.get_ec2(db, authority.vault, access)
         if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
@@ -101,11 +101,13 @@ async def _of_key(authority: Service, access: str) -> KeyReply | None:
             identity = msgspec.structs.replace(identity, access_key=access)
             allowed = (await policies.documents(db, user),)
             return KeyReply(key["secret"], identity, policies=allowed, account_number=number)
-    person = await signer_of(authority, access)
+    person = await get_signer(authority, access)
     return None if person is None else KeyReply(*person, account_number=number)
 
 
-async def _of_role(authority: Service, session: Session, parent: KeyReply) -> KeyReply | None:
+async def _lookup_role_session(
+    authority: Service, session: Session, parent: KeyReply
+) -> KeyReply | None:
     async with authority.database.read() as db:
         role = await rows.by_id(db, members.TABLE, session.role_id)
         if role is None:
@@ -147,5 +149,5 @@ async def _identity(authority: Service, db: Connection, member: Row, name: str) 
         project_domain_id=domain["id"],
         methods=("ec2credential",),
         issued_us=now_us,
-        expires_us=now_us + TOKEN_LIFE_S * 1_000_000,
+        expires_us=now_us + TOKEN_LIFETIME_S * 1_000_000,
     )

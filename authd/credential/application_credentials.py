@@ -24,8 +24,8 @@ ROLES = tables.application_credential_role
 RULES = tables.access_rule
 IN_ORDER = itemgetter("service", "path", "method", "id")
 RULE_LINKS = tables.application_credential_rule
-OF_USER_MAX = 500
-RULES_OF_USER_MAX = 5000  # Rules remain after their credential is deleted.
+PER_USER_MAX = 500
+RULES_PER_USER_MAX = 5000  # Rules remain after their credential is deleted.
 RULE_PARTS = ("service", "method", "path")
 
 
@@ -43,7 +43,7 @@ async def get_by_name(db: Connection, user_id: str, name: str) -> Row | None:
     return matches[0] if matches else None
 
 
-async def roles_of(db: Connection, credential_id: str) -> list[Row]:
+async def get_roles(db: Connection, credential_id: str) -> list[Row]:
     """Return a credential's roles, ordered by ID."""
     statement = (
         sa.select(role.role)
@@ -54,7 +54,7 @@ async def roles_of(db: Connection, credential_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def rules_of(db: Connection, credential_id: str) -> list[Row]:
+async def get_rules(db: Connection, credential_id: str) -> list[Row]:
     """Return a credential's access rules in their original order."""
     statement = (
         sa.select(RULES)
@@ -82,15 +82,15 @@ async def create(
             use (409).
     """
     if maker is not None:
-        _bound_end(row, maker)
+        _limit_expiry(row, maker)
     if await get_by_name(db, row["user_id"], row["name"]) is not None:
         raise conflict(
             "Conflict occurred attempting to store application_credential - Duplicate entry "
             f"found with name {row['name']}."
         )
-    if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= OF_USER_MAX:
+    if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= PER_USER_MAX:
         raise forbidden(
-            f"Unable to create additional application credentials, maximum of {OF_USER_MAX} "
+            f"Unable to create additional application credentials, maximum of {PER_USER_MAX} "
             "already exceeded for user."
         )
     await rows.insert(db, TABLE, row)
@@ -103,10 +103,10 @@ async def create(
     ]
     await rows.insert_all(db, RULE_LINKS, links)
     if maker is not None and maker["limited"]:
-        await _check_rules_below(db, row, maker)
+        await _check_rules_within_parent(db, row, maker)
 
 
-def _bound_end(row: Row, maker: Row) -> None:
+def _limit_expiry(row: Row, maker: Row) -> None:
     """Default the expiry to that of `maker`, and raise a 403 Fault if it is later."""
     if row["expires_us"] is None:
         row["expires_us"] = maker["expires_us"]
@@ -116,12 +116,12 @@ def _bound_end(row: Row, maker: Row) -> None:
         )
 
 
-async def _check_rules_below(db: Connection, row: Row, maker: Row) -> None:
+async def _check_rules_within_parent(db: Connection, row: Row, maker: Row) -> None:
     """Raise a 403 Fault unless the credential's rules are a subset of `maker`'s."""
     parent_rules, child_rules = [
         {
             (type_of(rule["service"]), rule["method"], rule["path"])
-            for rule in await rules_of(db, credential["id"])
+            for rule in await get_rules(db, credential["id"])
         }
         for credential in (maker, row)
     ]
@@ -156,9 +156,9 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
                 {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_PARTS, parts, strict=True))}
             )
         rule_ids[ids_by_parts[parts]] = None
-    if len(existing) + len(fresh) > RULES_OF_USER_MAX:
+    if len(existing) + len(fresh) > RULES_PER_USER_MAX:
         raise forbidden(
-            f"A user can have at most {RULES_OF_USER_MAX} access rules; delete some that are "
+            f"A user can have at most {RULES_PER_USER_MAX} access rules; delete some that are "
             "not used."
         )
     await rows.insert_all(db, RULES, fresh)
@@ -169,14 +169,14 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     """Delete a credential and revoke its tokens. Its access rules remain."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     parent_key = (USER, row["user_id"])
-    await revocations.add_part(db, parent_key, APPLICATION_CREDENTIAL, row["id"], now_us)
+    await revocations.add_under_parent(db, parent_key, APPLICATION_CREDENTIAL, row["id"], now_us)
 
 
 async def delete_with_lost_roles(db: Connection, user_id: str, now_us: int) -> None:
     """Delete a user's credentials that have a role the user has lost on the project."""
     for row in await rows.filter_by(db, TABLE, user_id=user_id):
         user_roles = await grants.effective(db, user_id, "project", row["project_id"])
-        required_ids = {role_row["id"] for role_row in await roles_of(db, row["id"])}
+        required_ids = {role_row["id"] for role_row in await get_roles(db, row["id"])}
         if not required_ids <= {role_row["id"] for role_row in user_roles}:
             await delete(db, row, now_us)
 

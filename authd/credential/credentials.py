@@ -19,11 +19,11 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = credential.credential
-OF_USER_MAX = 500
-USERS_AT_ONCE = 5000  # User IDs per SQL statement.
+PER_USER_MAX = 500
+USER_BATCH_SIZE = 5000  # User IDs per SQL statement.
 EC2 = "ec2"
 # Immutable fields that bind an EC2 credential to the delegation that created it.
-BOUND = ("trust_id", "app_cred_id", "access_token_id", "access_id")
+DELEGATION_FIELDS = ("trust_id", "app_cred_id", "access_token_id", "access_id")
 
 
 def ec2_id(access: str) -> str:
@@ -55,10 +55,10 @@ async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
     row = await rows.by_id(db, TABLE, credential_id)
     if row is None:
         raise not_found("credential", credential_id)
-    return opened(vault, row)
+    return decrypt_row(vault, row)
 
 
-def opened(vault: Vault, row: Row) -> Row:
+def decrypt_row(vault: Vault, row: Row) -> Row:
     """Return the row with a decrypted `blob` instead of `encrypted_blob`."""
     blob = vault.open(row["id"], row["encrypted_blob"])
     return {
@@ -76,7 +76,7 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not matches:
         return None
-    row = opened(vault, matches[0])
+    row = decrypt_row(vault, matches[0])
     blob = ec2_blob(row["blob"])
     if not blob.get("secret"):
         return None
@@ -91,24 +91,24 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     }
 
 
-async def of_user(db: Connection, vault: Vault, user_id: str, kind: str) -> list[Row]:
+async def list_for_user(db: Connection, vault: Vault, user_id: str, kind: str) -> list[Row]:
     """Return a user's decrypted credentials of one type, such as `ec2` or `totp`."""
     credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=kind)
-    return [opened(vault, row) for row in credential_rows]
+    return [decrypt_row(vault, row) for row in credential_rows]
 
 
-async def holders(db: Connection) -> list[str]:
+async def list_user_ids(db: Connection) -> list[str]:
     """Return the IDs of all users that have a credential."""
     result = await db.execute(sa.select(TABLE.c.user_id).distinct().order_by(TABLE.c.user_id))
     return [str(name) for name in result.scalars()]
 
 
-async def of_users(db: Connection, user_ids: Sequence[str], kind: str | None) -> list[Row]:
+async def list_for_users(db: Connection, user_ids: Sequence[str], kind: str | None) -> list[Row]:
     """Return the users' encrypted credentials by ID, optionally of one type only."""
     credential_rows: list[Row] = []
-    for start in range(0, len(user_ids), USERS_AT_ONCE):
+    for start in range(0, len(user_ids), USER_BATCH_SIZE):
         statement = sa.select(TABLE).where(
-            TABLE.c.user_id.in_(user_ids[start : start + USERS_AT_ONCE])
+            TABLE.c.user_id.in_(user_ids[start : start + USER_BATCH_SIZE])
         )
         if kind is not None:
             statement = statement.where(TABLE.c.type == kind)
@@ -122,18 +122,18 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
     Raises:
         Fault: The user has too many credentials (403), or the access key is in use (409).
     """
-    if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= OF_USER_MAX:
+    if await rows.count(db, TABLE, TABLE.c.user_id == row["user_id"]) >= PER_USER_MAX:
         raise forbidden(
-            f"Unable to create additional credentials, maximum of {OF_USER_MAX} already "
+            f"Unable to create additional credentials, maximum of {PER_USER_MAX} already "
             "exceeded for user."
         )
     if await rows.by_id(db, TABLE, row["id"]) is not None:
         raise conflict(f"Conflict occurred attempting to store credential - {row['id']} exists.")
-    sealed = await _sealed(db, vault, row)
+    sealed = await _encrypt_row(db, vault, row)
     await rows.insert(db, TABLE, sealed)
 
 
-async def _sealed(db: Connection, vault: Vault, row: Row) -> Row:
+async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
     """Return the row encrypted for storage.
 
     Raises:
@@ -154,13 +154,13 @@ async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:
     matches = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not matches:
         raise not_found("credential", access)
-    return opened(vault, matches[0])
+    return decrypt_row(vault, matches[0])
 
 
 async def update(db: Connection, vault: Vault, old: Row, changes: Row, now_us: int) -> None:
     """Update a credential. For an EC2 credential, revoke the previous key."""
     row = {**old, **changes}
-    await rows.update(db, TABLE, old["id"], await _sealed(db, vault, row))
+    await rows.update(db, TABLE, old["id"], await _encrypt_row(db, vault, row))
     await _revoke(db, old, now_us)
 
 
@@ -173,7 +173,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 async def _revoke(db: Connection, row: Row, now_us: int) -> None:
     if row["type"].lower() == EC2:
         access = ec2_blob(row["blob"])["access"]
-        await revocations.add_part(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)
+        await revocations.add_under_parent(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)
 
 
 async def delete_of_project(db: Connection, project_id: str) -> None:

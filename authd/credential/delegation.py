@@ -11,18 +11,18 @@ from core.auth.identity import Identity
 DELEGATED = frozenset({"application_credential", "ec2credential", "oauth1", "s3"})
 
 
-def delegated(identity: Identity) -> bool:
+def is_delegated(identity: Identity) -> bool:
     """Return True if the caller authenticated with a delegated credential."""
     return bool(identity.application_credential_id) or bool(DELEGATED & set(identity.methods))
 
 
-def refuse_any(identity: Identity) -> None:
+def reject_any(identity: Identity) -> None:
     """Raise a 403 Fault for any trust or delegation, to protect a user's secrets."""
-    if identity.trust_id or delegated(identity):
+    if identity.trust_id or is_delegated(identity):
         raise forbidden("Delegated tokens cannot access credentials directly.")
 
 
-def refuse_for_application_credentials(identity: Identity, *, change: bool) -> None:
+def reject_for_application_credentials(identity: Identity, *, change: bool) -> None:
     """Raise a 403 Fault if the delegation may not access application credentials.
 
     Among delegations, only an application credential has access, and only an unrestricted one may
@@ -35,25 +35,25 @@ def refuse_for_application_credentials(identity: Identity, *, change: bool) -> N
                 "Using method 'application_credential' is not allowed for managing additional "
                 "application credentials."
             )
-    elif identity.trust_id or delegated(identity):
+    elif identity.trust_id or is_delegated(identity):
         raise forbidden("Application credentials cannot be managed by delegation.")
 
 
-def refuse_for_trusts(identity: Identity) -> None:
+def reject_for_trusts(identity: Identity) -> None:
     """Raise a 403 Fault if a delegation other than a trust tries to manage trusts."""
-    if delegated(identity):
+    if is_delegated(identity):
         raise forbidden("Delegated tokens cannot manage trusts.")
 
 
-def refuse_other_tokens(identity: Identity, subject: Identity) -> None:
+def reject_other_tokens(identity: Identity, subject: Identity) -> None:
     """Raise a 403 Fault if a delegated caller revokes a token outside its delegation."""
     caller_delegation = (identity.trust_id, identity.application_credential_id)
     subject_delegation = (subject.trust_id, subject.application_credential_id)
-    if (identity.trust_id or delegated(identity)) and caller_delegation != subject_delegation:
+    if (identity.trust_id or is_delegated(identity)) and caller_delegation != subject_delegation:
         raise forbidden("Delegated tokens cannot revoke other tokens of their user.")
 
 
-def refuse_other_trusts(identity: Identity, parent_id: str | None) -> None:
+def reject_other_trusts(identity: Identity, parent_id: str | None) -> None:
     """Raise a 403 Fault if a trust deletes a trust that is not its direct child.
 
     `parent_id` is the parent of the trust to delete.

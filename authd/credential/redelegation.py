@@ -33,7 +33,7 @@ def depth_of(attributes: dict[str, Any]) -> int:
     return REDELEGATION_MAX if requested_depth is None else int(requested_depth)
 
 
-def depth_below(parent_depth: int, attributes: dict[str, Any]) -> int:
+def child_depth(parent_depth: int, attributes: dict[str, Any]) -> int:
     """Return the redelegation depth of a trust created with another trust's token."""
     if not 0 < parent_depth <= REDELEGATION_MAX:
         raise forbidden(
@@ -51,7 +51,7 @@ def depth_below(parent_depth: int, attributes: dict[str, Any]) -> int:
     return parent_depth - 1
 
 
-def end_below(parent_us: int | None, wanted_us: int | None) -> int | None:
+def child_expiry(parent_us: int | None, wanted_us: int | None) -> int | None:
     """Return a redelegated trust's expiry, which defaults to its parent's.
 
     Raises:
@@ -64,7 +64,7 @@ def end_below(parent_us: int | None, wanted_us: int | None) -> int | None:
     return wanted_us
 
 
-def check_below(
+def check_child(
     parent: dict[str, Any],
     attributes: dict[str, Any],
     *,

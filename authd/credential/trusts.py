@@ -16,23 +16,23 @@ from core.sql.rows import Row
 
 TABLE = trust.trust
 ROLES = trust.trust_role
-OF_USER_MAX = 1000
+PER_USER_MAX = 1000
 
 
 async def get(db: Connection, trust_id: str, now_us: int) -> Row:
     """Return a trust, or raise a 404 Fault if it is missing, expired or exhausted."""
     row = await rows.by_id(db, TABLE, trust_id)
-    if row is None or ended(row, now_us):
+    if row is None or has_ended(row, now_us):
         raise not_found("trust", trust_id)
     return row
 
 
-def ended(row: Row, now_us: int) -> bool:
+def has_ended(row: Row, now_us: int) -> bool:
     """Return True if the trust is expired or has no uses left."""
     return row["remaining_uses"] == 0 or (row["expires_us"] or now_us + 1) <= now_us
 
 
-async def roles_of(db: Connection, trust_id: str) -> list[Row]:
+async def get_roles(db: Connection, trust_id: str) -> list[Row]:
     """Return the roles that a trust delegates, ordered by ID."""
     statement = (
         sa.select(role.role)
@@ -58,8 +58,8 @@ async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
     parent = TABLE.c.redelegated_trust_id == row["redelegated_trust_id"]
     siblings = (TABLE.c.trustor_user_id == row["trustor_user_id"], parent)
     await rows.delete(db, TABLE, *siblings, over, alone)
-    if await rows.count(db, TABLE, *siblings) >= OF_USER_MAX:
-        raise forbidden(f"A user can create at most {OF_USER_MAX} trusts; delete some first.")
+    if await rows.count(db, TABLE, *siblings) >= PER_USER_MAX:
+        raise forbidden(f"A user can create at most {PER_USER_MAX} trusts; delete some first.")
     await rows.insert(db, TABLE, row)
     for role_id in sorted(role_ids):
         await rows.insert(db, ROLES, {"trust_id": row["id"], "role_id": role_id})
@@ -73,7 +73,7 @@ async def delete(db: Connection, trust_id: str, now_us: int) -> None:
             # A caller that uses the parent can also delete this trust.
             parent = trust_row["redelegated_trust_id"]
             parent_key = (TRUST, parent) if parent else (USER, trust_row["trustor_user_id"])
-            await revocations.add_part(db, parent_key, TRUST, trust_row["id"], now_us)
+            await revocations.add_under_parent(db, parent_key, TRUST, trust_row["id"], now_us)
         level = await rows.filter_in(
             db, TABLE, "redelegated_trust_id", [trust_row["id"] for trust_row in level]
         )

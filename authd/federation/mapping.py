@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from core.api.fault import bad_request, unauthorized
 from core.api.schema import ObjectSchema, array, boolean, choice, text
 
-PLACE = re.compile(r"\{(\d{1,2})\}")
+PLACEHOLDER = re.compile(r"\{(\d{1,2})\}")
 PATTERN_CHARS_MAX = 512
 VALUE_CHARS_MAX = 1024  # Patterns match only this many characters of a value.
 
@@ -81,7 +81,7 @@ class MappedUser(NamedTuple):
     domain: Mapping[str, str]
 
 
-class Mapped(NamedTuple):
+class MappingResult(NamedTuple):
     """The result of applying mapping rules to claims."""
 
     user: MappedUser
@@ -105,7 +105,7 @@ def check_rules(rules: Any) -> None:
             passed_on += not kinds or kinds[0] in {"blacklist", "whitelist"}
             if remote.get("regex"):
                 _check_patterns(remote[kinds[0]] if kinds else [])
-        for match in PLACE.finditer(repr(rule["local"])):
+        for match in PLACEHOLDER.finditer(repr(rule["local"])):
             if int(match[1]) >= passed_on:
                 raise bad_request(f"The local rule uses {match[0]}, which no remote rule provides.")
 
@@ -136,7 +136,9 @@ def _text(value: str | float) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]) -> Mapped:
+def map_claims(
+    rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
+) -> MappingResult:
     """Apply the mapping rules to claims.
 
     Raises:
@@ -146,7 +148,7 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
     for rule in rules:
         values = requirements(rule["remote"], claims)
         if values is not None:
-            parts += [_filled(local, values) for local in rule["local"]]
+            parts += [_substitute(local, values) for local in rule["local"]]
     users = [part["user"] for part in parts if part.get("user")]
     if not users:
         raise unauthorized("No mapping rule matches this federated user.")
@@ -154,7 +156,7 @@ def map_claims(rules: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str
     name, own_id = _single(user.get("name", "")), _single(user.get("id", ""))
     if not name and not own_id:
         raise unauthorized("No mapping rule matches this federated user.")
-    return Mapped(
+    return MappingResult(
         MappedUser(
             user.get("type", "ephemeral"),
             own_id,
@@ -203,22 +205,22 @@ def _matches(value: str, patterns: Sequence[str], *, regex: bool) -> bool:
     return value in patterns
 
 
-def _filled(local: Any, values: Values) -> Any:
+def _substitute(local: Any, values: Values) -> Any:
     """Substitute values into a local rule.
 
     A lone placeholder with several values becomes a list.
     """
     if isinstance(local, dict):
-        return {name: _filled(value, values) for name, value in local.items()}
+        return {name: _substitute(value, values) for name, value in local.items()}
     if isinstance(local, list):
-        return [_filled(value, values) for value in local]
+        return [_substitute(value, values) for value in local]
     if not isinstance(local, str):
         return local
-    alone = PLACE.fullmatch(local)
+    alone = PLACEHOLDER.fullmatch(local)
     if alone is not None:
         substitutes = values[int(alone[1])]
         return substitutes[0] if len(substitutes) == 1 else list(substitutes)
-    return PLACE.sub(lambda match: ";".join(values[int(match[1])]), local)
+    return PLACEHOLDER.sub(lambda match: ";".join(values[int(match[1])]), local)
 
 
 def _single(value: Any) -> str:

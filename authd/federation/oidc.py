@@ -36,9 +36,9 @@ ALGORITHMS = {
     "OKP": ("EdDSA",),
 }
 FETCH_TIMEOUT_S = 5.0
-ANSWER_BYTES_MAX = 1024 * 1024
+RESPONSE_BYTES_MAX = 1024 * 1024
 KEYS_FRESH_US = 600_000_000
-KEYS_AGAIN_US = 5_000_000  # Minimum refetch interval, even if tokens name unknown keys.
+KEYS_REFETCH_US = 5_000_000  # Minimum refetch interval, even if tokens name unknown keys.
 LEEWAY_S = 30
 LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 TOKEN_CHARS_MAX = 16_384
@@ -180,7 +180,7 @@ class OpenIdConnect:
 
         metadata = self._known.get(provider.issuer)
         now_us = self._env.wall_us()
-        fresh_us = KEYS_AGAIN_US if again else KEYS_FRESH_US
+        fresh_us = KEYS_REFETCH_US if again else KEYS_FRESH_US
         if metadata is not None and now_us - metadata.asked_us < fresh_us:
             return metadata
         base = provider.issuer.rstrip("/")
@@ -215,7 +215,7 @@ class OpenIdConnect:
                 body,
                 headers=headers,
                 timeout_s=FETCH_TIMEOUT_S,
-                size_max=ANSWER_BYTES_MAX,
+                size_max=RESPONSE_BYTES_MAX,
             )
         except (
             Unavailable,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from authd.assignment import grants, roles
-from authd.federation.mapping import Mapped, MappedUser, claims_of, map_claims
+from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims
 from authd.identity import users
 from authd.login.auth_result import AuthResult
 from authd.resource import domains, projects
@@ -20,12 +20,12 @@ from core.sql.rows import Row
 PROVIDERS = federation.identity_provider
 PROTOCOLS = federation.protocol
 MAPPINGS = federation.mapping
-KNOWN = federation.federated_user
+FEDERATED_USERS = federation.federated_user
 SERVICES = federation.service_provider
 UNIQUE_CHARS_MAX = 255
 
 
-async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
+async def get_protocol(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
     """Return the provider, protocol and mapping rows, or raise a 404 Fault."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
     protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
@@ -37,7 +37,7 @@ async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Ro
     return provider, protocol_rows[0], mapping
 
 
-async def prove(
+async def authenticate(
     authority: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
 ) -> AuthResult:
     """Map verified claims to a local user and return the authentication result.
@@ -46,7 +46,7 @@ async def prove(
         Fault: The claims map to no enabled user (401), or the protocol is unknown (404).
     """
     async with authority.database.write() as db:
-        provider, _, mapping = await protocol_of(db, idp_id, protocol_id)
+        provider, _, mapping = await get_protocol(db, idp_id, protocol_id)
         if provider["remote_ids"] and claims.get("iss") not in provider["remote_ids"]:
             raise unauthorized("The issuer is not one of the identity provider's remote ids.")
         mapped = map_claims(mapping["rules"], claims_of(claims))
@@ -95,8 +95,8 @@ async def _shadow_user(
     provider, protocol_id, subject = federated_id
     key = {"idp_id": provider["id"], "protocol_id": protocol_id}
     key["unique_id"] = subject[:UNIQUE_CHARS_MAX]
-    conditions = [KNOWN.c[name] == value for name, value in key.items()]
-    link = await rows.fetch_one(db, KNOWN.select().where(*conditions))
+    conditions = [FEDERATED_USERS.c[name] == value for name, value in key.items()]
+    link = await rows.fetch_one(db, FEDERATED_USERS.select().where(*conditions))
     if link is not None:
         return await users.get(db, link["user_id"])
     domain_id = provider["domain_id"]
@@ -118,11 +118,11 @@ async def _shadow_user(
         "failed_us": 0,
     }
     await users.create(db, row)
-    await rows.insert(db, KNOWN, {**key, "user_id": row["id"]})
+    await rows.insert(db, FEDERATED_USERS, {**key, "user_id": row["id"]})
     return row
 
 
-async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
+async def _groups(db: Connection, mapped: MappingResult, default: str) -> list[str]:
     """Return the IDs of the mapped groups that exist."""
     group_ids = [
         group_id
@@ -138,7 +138,7 @@ async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
 
 
 async def _provision(
-    authority: Service, db: Connection, domain_id: str, user: Row, mapped: Mapped
+    authority: Service, db: Connection, domain_id: str, user: Row, mapped: MappingResult
 ) -> None:
     """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:

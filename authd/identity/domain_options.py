@@ -105,7 +105,7 @@ def check(config: Mapping[str, Any]) -> None:
             check_name(section, option)
 
 
-async def of(db: Connection, domain_id: str) -> Options:
+async def get_options(db: Connection, domain_id: str) -> Options:
     """Return a domain's options, without secrets."""
     statement = sa.select(TABLE).where(TABLE.c.domain_id == domain_id)
     options: Options = {}

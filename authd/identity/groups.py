@@ -85,7 +85,7 @@ async def members(db: Connection, group_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def of_user(db: Connection, user_id: str) -> list[Row]:
+async def list_for_user(db: Connection, user_id: str) -> list[Row]:
     """Return a user's groups, ordered by ID."""
     statement = (
         sa.select(TABLE)

@@ -94,7 +94,7 @@ def check_changeable(options: dict[str, Any]) -> None:
         )
 
 
-def used_before(settings: Settings) -> Exception:
+def password_reuse_error(settings: Settings) -> Exception:
     """Return the error for a recently used password."""
     return bad_request(
         "The new password cannot be identical to a previous password. The total number which "

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 
 TABLE = user.user
 PASSWORDS = user.password
-FEW = 500  # IDs per SQL statement; databases limit the number of parameters.
+ID_BATCH_SIZE = 500  # IDs per SQL statement; databases limit the number of parameters.
 
 
 async def get(db: Connection, user_id: str) -> Row:
@@ -53,7 +53,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
         await _check_name(db, old["domain_id"], changes["name"], old["id"])
     if changes.get("enabled") is True:
         changes = {**changes, "failed_count": 0, "active_us": now_us}
-        await passcodes.forgive(db, old["id"])
+        await passcodes.reset_failures(db, old["id"])
     await rows.update(db, TABLE, old["id"], changes)
     if changes.get("enabled") is False and old["enabled"]:
         await trusts.revoke_of_user(db, old["id"], now_us)
@@ -77,7 +77,7 @@ async def current_password(db: Connection, user_id: str) -> Row | None:
 async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
     """Return the user rows with `expires_us`, the expiry of the newest password."""
     newest = sa.select(sa.func.max(PASSWORDS.c.id)).group_by(PASSWORDS.c.user_id)
-    if len(user_rows) <= FEW:
+    if len(user_rows) <= ID_BATCH_SIZE:
         newest = newest.where(PASSWORDS.c.user_id.in_([row["id"] for row in user_rows]))
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)

@@ -29,7 +29,7 @@ class AuthResult(NamedTuple):
     read_us: int = 0
 
 
-def joined(first: AuthResult, second: AuthResult) -> AuthResult:
+def combine(first: AuthResult, second: AuthResult) -> AuthResult:
     """Combine two results, keeping the stricter limits.
 
     Raises:

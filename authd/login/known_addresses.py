@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from core.sql.rows import Row
 
-KEPT_MAX = 10_000
+SOURCES_MAX = 10_000
 HALF_BITS = 64
 
 
@@ -23,7 +23,7 @@ class LoginSource(NamedTuple):
     name: str
 
 
-def asker_of(address: str, name: str) -> LoginSource:
+def login_source_of(address: str, name: str) -> LoginSource:
     """Return the login source for an address and a name.
 
     An IPv6 address is reduced to its /64 prefix, because one client controls the whole prefix.
@@ -44,7 +44,7 @@ class KnownAddresses:
     def welcome(self, source: LoginSource) -> None:
         """Record a successful login and reset the source's failure count."""
         self._failures.pop(source, None)
-        if len(self._failures) >= KEPT_MAX:
+        if len(self._failures) >= SOURCES_MAX:
             del self._failures[next(iter(self._failures))]
         self._failures[source] = {"failed_count": 0, "failed_us": 0}
 

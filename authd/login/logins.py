@@ -47,7 +47,7 @@ async def check(
     # Key by user ID, regardless of the name that the client used.
     here = source._replace(name=user["id"]) if user else source
     familiar = authority.familiar.failures(here)
-    matches = await _counted(authority, user if stored else None, familiar, fits=matches)
+    matches = await _record_attempt(authority, user if stored else None, familiar, fits=matches)
     if not matches or user is None or stored is None:
         raise unauthorized()
     authority.familiar.welcome(source)
@@ -60,7 +60,7 @@ async def check(
     return stored
 
 
-async def _counted(
+async def _record_attempt(
     authority: Service, user: Row | None, familiar: Row | None, *, fits: bool
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
@@ -81,7 +81,7 @@ async def _counted(
                 count = password_rules.failures_after(settings, address_state, now_us)
                 familiar.update(failed_count=count, failed_us=now_us)
             if current is None or password_rules.locked(settings, current, now_us):
-                await _same_work(db)
+                await _dummy_write(db)
                 return fits and open_here
             count = 0 if fits else password_rules.failures_after(settings, current, now_us)
             if count != current["failed_count"] or not fits:
@@ -100,7 +100,7 @@ def _open_here(settings: Settings, user: Row, familiar: Row | None, now_us: int)
     )
 
 
-async def _same_work(db: Connection) -> None:
+async def _dummy_write(db: Connection) -> None:
     """Perform a no-op write that takes as long as recording a failure."""
     same = sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
     await db.execute(same)

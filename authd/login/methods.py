@@ -13,7 +13,7 @@ from authd.credential import credentials
 from authd.identity import users
 from authd.login import logins, mfa_rules, passcodes
 from authd.login.auth_result import AuthResult
-from authd.login.known_addresses import asker_of
+from authd.login.known_addresses import login_source_of
 from authd.login.scope import Name, name_of
 from authd.resource import domains
 from authd.service import Service
@@ -68,7 +68,7 @@ async def password(authority: Service, payload: dict[str, Any], attempt: Attempt
     if len(user["password"]) > PASSWORD_CHARS_MAX:
         raise unauthorized()
     name = name_of(user, "password.user")
-    source = asker_of(attempt.source, "/".join(name))
+    source = login_source_of(attempt.source, "/".join(name))
     authority.hasher.check_capacity(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
@@ -93,14 +93,14 @@ async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -
         identity = verifier.verify(presented, limited=True)
     except Refused:
         raise not_found("token", "the token that was presented") from None
-    if identity.trust_id or mfa_rules.SIGNED.intersection(identity.methods):
+    if identity.trust_id or mfa_rules.SIGNATURE_METHODS.intersection(identity.methods):
         raise forbidden(
             "A token issued for a trust or a signature cannot be used to get another token."
         )
-    return await of_identity(authority, identity)
+    return await result_for_identity(authority, identity)
 
 
-async def of_identity(authority: Service, identity: Identity) -> AuthResult:
+async def result_for_identity(authority: Service, identity: Identity) -> AuthResult:
     """Return the AuthResult for a verified token or receipt, or raise a 401 Fault."""
     async with authority.database.read() as db:
         row = await find_user(db, Name(id=identity.user_id))
@@ -138,12 +138,12 @@ async def totp(authority: Service, payload: dict[str, Any], attempt: Attempt) ->
     name = name_of(user, "totp.user")
     async with authority.database.read() as db:
         row = await find_user(db, name)
-    if row is None or not _second(row, attempt.before):
+    if row is None or not _is_totp_allowed(row, attempt.before):
         raise unauthorized()
     async with authority.database.write() as db:
-        totp_credentials = await credentials.of_user(db, authority.vault, row["id"], "totp")
+        totp_credentials = await credentials.list_for_user(db, authority.vault, row["id"], "totp")
         secrets = [credential["blob"] for credential in totp_credentials]
-        accepted = await passcodes.take(
+        accepted = await passcodes.consume(
             db, row["id"], secrets, user["passcode"], authority.now_us()
         )
     if not accepted:
@@ -151,7 +151,7 @@ async def totp(authority: Service, payload: dict[str, Any], attempt: Attempt) ->
     return AuthResult(row, ("totp",))
 
 
-def _second(user: Row, before: AuthResult | None) -> bool:
+def _is_totp_allowed(user: Row, before: AuthResult | None) -> bool:
     """Return True if TOTP is a second factor here, or is allowed as the only one."""
     if before is not None:
         return bool(before.user["id"] == user["id"])
@@ -170,7 +170,7 @@ async def application_credential(
         raise bad_request("Expecting to find secret in application_credential.")
     if len(secret) > PASSWORD_CHARS_MAX:
         raise unauthorized()
-    source = asker_of(attempt.source, _called(payload))
+    source = login_source_of(attempt.source, _parse_reference(payload))
     authority.hasher.check_capacity(source)
     read_us = authority.now_us()
     async with authority.database.read() as db:
@@ -189,7 +189,7 @@ async def application_credential(
     return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)
 
 
-def _called(payload: dict[str, Any]) -> str:
+def _parse_reference(payload: dict[str, Any]) -> str:
     """Return the ID or qualified name that the payload uses, or raise a 400 Fault."""
     if payload.get("id") is not None:
         return name_of(payload, "application_credential").id

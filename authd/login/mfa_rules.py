@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 METHODS = frozenset({"password", "token", "totp", "application_credential", "mapped"})
-SIGNED = frozenset({"ec2credential", "s3"})  # The methods of access key signatures.
+SIGNATURE_METHODS = frozenset({"ec2credential", "s3"})  # The methods of access key signatures.
 
 
 def rules_of(options: Mapping[str, Any]) -> list[frozenset[str]]:
@@ -26,7 +26,7 @@ def rules_of(options: Mapping[str, Any]) -> list[frozenset[str]]:
     return [rule for rule in valid_rules if rule]
 
 
-def enough(rules: Collection[frozenset[str]], passed_methods: Collection[str]) -> bool:
+def satisfies_any_rule(rules: Collection[frozenset[str]], passed_methods: Collection[str]) -> bool:
     """Return True if the methods satisfy a rule, or if there are no rules."""
     return not rules or any(rule.issubset(passed_methods) for rule in rules)
 
@@ -36,7 +36,9 @@ def satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bo
 
     A signature always does, because its key was issued after a complete login.
     """
-    return not SIGNED.isdisjoint(passed_methods) or enough(rules_of(options), passed_methods)
+    return not SIGNATURE_METHODS.isdisjoint(passed_methods) or satisfies_any_rule(
+        rules_of(options), passed_methods
+    )
 
 
 def missing(rules: Collection[frozenset[str]]) -> list[list[str]]:

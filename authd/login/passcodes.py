@@ -27,7 +27,7 @@ WAIT_US_MAX = 3_600_000_000
 DOUBLINGS_MAX = 10
 
 
-def closed_until_us(record: Row) -> int:
+def blocked_until_us(record: Row) -> int:
     """Return the time until which the user's codes are rejected, or 0 if not blocked."""
     over = int(record["failed_count"]) - TRIES
     if over < 0:
@@ -35,7 +35,7 @@ def closed_until_us(record: Row) -> int:
     return int(record["failed_us"]) + min(WAIT_US << min(over, DOUBLINGS_MAX), WAIT_US_MAX)
 
 
-async def take(
+async def consume(
     db: Connection, user_id: str, secrets: Collection[str], code: str, now_us: int
 ) -> bool:
     """Consume a passcode, given the user's base32 secrets.
@@ -45,7 +45,7 @@ async def take(
     """
     stored = await rows.by_id(db, TABLE, user_id)
     record = stored or {"id": user_id, "used_window": -1, "failed_count": 0, "failed_us": 0}
-    if now_us < closed_until_us(record):
+    if now_us < blocked_until_us(record):
         return False
     window = matching_window(secrets, code, now_us // 1_000_000)
     if window is not None and window <= record["used_window"]:
@@ -61,6 +61,6 @@ async def take(
     return window is not None
 
 
-async def forgive(db: Connection, user_id: str) -> None:
+async def reset_failures(db: Connection, user_id: str) -> None:
     """Reset the failure count, so that an administrator can end the wait."""
     await rows.update(db, TABLE, user_id, {"failed_count": 0})

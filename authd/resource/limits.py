@@ -94,12 +94,12 @@ async def get(db: Connection, limit_id: str) -> Row:
     return row
 
 
-async def listed(db: Connection) -> list[Row]:
+async def list_all(db: Connection) -> list[Row]:
     """Return all limits, ordered by ID."""
     return await rows.fetch_all(db, _select_limits().order_by(LIMITS.c.id))
 
 
-async def of_project(db: Connection, service_type: str, project_id: str) -> dict[str, int]:
+async def get_project_limits(db: Connection, service_type: str, project_id: str) -> dict[str, int]:
     """Return a project's limits for a service, by resource name.
 
     The project's limits override the registered defaults. A value of -1 or a missing resource means
@@ -158,7 +158,7 @@ async def check(db: Connection, limit_id: str, model: str) -> None:
     row = await get(db, limit_id)
     same = [
         other
-        for other in await listed(db)
+        for other in await list_all(db)
         if other["registered_limit_id"] == row["registered_limit_id"]
     ]
     if row["domain_id"]:
@@ -177,7 +177,7 @@ async def check(db: Connection, limit_id: str, model: str) -> None:
     limit_models.check_project(model, row["resource_limit"], bound)
 
 
-async def delete_of(db: Connection, project_id: str) -> None:
+async def delete_for_owner(db: Connection, project_id: str) -> None:
     """Delete all limits of a project or domain."""
     condition = (LIMITS.c.project_id == project_id) | (LIMITS.c.domain_id == project_id)
     await rows.delete(db, LIMITS, condition)

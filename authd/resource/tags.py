@@ -18,13 +18,13 @@ COUNT_MAX = 80
 FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 
 
-async def of(db: Connection, project_id: str) -> list[str]:
+async def get_tags(db: Connection, project_id: str) -> list[str]:
     """Return a project's tags, sorted."""
     statement = sa.select(TABLE.c.name).where(TABLE.c.project_id == project_id)
     return sorted(row["name"] for row in await rows.fetch_all(db, statement))
 
 
-async def joined(db: Connection, project_rows: Sequence[Row]) -> list[Row]:
+async def with_tags(db: Connection, project_rows: Sequence[Row]) -> list[Row]:
     """Return the project rows with their `tags` added."""
     by_project: dict[str, list[str]] = {}
     statement = sa.select(TABLE)

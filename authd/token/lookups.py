@@ -5,14 +5,14 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import numbers, principals
-from authd.credential.access_keys import holder_of
+from authd.credential.access_keys import get_key_holder
 from authd.login import methods
 from authd.login.scope import Name, Scope
 from authd.resource import projects
 from authd.resource.domains import DEFAULT
 from authd.service import Service
 from authd.token import tokens
-from authd.token.revocation_feed import LookUp
+from authd.token.revocation_feed import Lookup
 from core.api.fault import Fault, unauthorized
 from core.auth import identity_wire as wire
 from core.errors import Unavailable
@@ -25,7 +25,7 @@ class Lookups:
     def __init__(self, authority: Service) -> None:
         self._authority = authority
 
-    def table(self) -> dict[int, LookUp]:
+    def table(self) -> dict[int, Lookup]:
         """Return the handlers by operation code."""
         return {
             wire.LOGIN: self.login,
@@ -38,13 +38,13 @@ class Lookups:
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
         """Return an access key's secret and holder, if the holder may use its project."""
         call = msgspec.msgpack.decode(head, type=wire.KeyCall)
-        return await holder_of(self._authority, call.access_key, call.token)
+        return await get_key_holder(self._authority, call.access_key, call.token)
 
     async def access_rules(self, head: bytes) -> wire.RulesReply:
         """Return the access rules of an application credential."""
         call = msgspec.msgpack.decode(head, type=wire.RulesCall)
         async with self._authority.database.read() as db:
-            rules = await tokens.access_rules_of(db, call.application_credential_id)
+            rules = await tokens.get_access_rules(db, call.application_credential_id)
         return wire.RulesReply(tuple((r["service"], r["method"], r["path"]) for r in rules))
 
     async def project(self, head: bytes) -> wire.ProjectReply | None:
@@ -68,7 +68,7 @@ class Lookups:
         """Resolve the principals that a policy names to IDs."""
         call = msgspec.msgpack.decode(head, type=wire.PeopleCall)
         async with self._authority.database.read() as db:
-            return wire.PeopleReply(await principals.ids_of(db, call.named))
+            return wire.PeopleReply(await principals.resolve_ids(db, call.named))
 
     async def login(self, head: bytes) -> wire.LoginReply:
         """Log in as `project:user` in the default domain, or raise a 401 Fault.
@@ -92,4 +92,4 @@ class Lookups:
             identity = await tokens.identity_for(self._authority, db, proof, scope)
         if not identity.project_id:
             raise unauthorized()
-        return wire.LoginReply(tokens.sealed(self._authority, identity), identity)
+        return wire.LoginReply(tokens.encrypt_token(self._authority, identity), identity)

@@ -21,15 +21,15 @@ from core.rpc.link import FrameHandler, FrameServer, ServerConnection
 
 log = logging.getLogger("ringstack.authd")
 
-LOOK_EVERY_S = 0.5
+POLL_EVERY_S = 0.5
 
-LookUp = Callable[[bytes], Awaitable[msgspec.Struct | None]]
+Lookup = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 
 
-class Followers:
+class RevocationFeed:
     """Server for `EVENTS` and for the lookups registered by operation code."""
 
-    def __init__(self, authority: Service, key: bytes, look_ups: dict[int, LookUp]) -> None:
+    def __init__(self, authority: Service, key: bytes, look_ups: dict[int, Lookup]) -> None:
         self._authority = authority
         self._look_ups = look_ups
         # Additional handlers on this socket, by operation code.
@@ -61,7 +61,7 @@ class Followers:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_EVERY_S)
             try:
                 await revocations.follow(self._authority.database, self._authority.revoked)
             except Unavailable:  # The error has already been logged.

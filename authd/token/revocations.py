@@ -21,7 +21,7 @@ from core.sql import rows
 from core.sql.database import Connection, Database
 
 BATCH = 1000
-PARTS_MAX = 1000  # Every service holds each revocation in memory for a day.
+PER_PARENT_MAX = 1000  # Every service holds each revocation in memory for a day.
 Mark = tuple[str, str]  # See core/auth/revocation.py.
 AFTER = (  # Runs after each transaction.
     sa.select(*(revocation.c[name] for name in Revocation._fields))
@@ -38,22 +38,24 @@ async def add(db: Connection, kind: str, key: str, until_us: int, parent: str = 
     await rows.insert(db, revocation, row)
 
 
-async def add_part(db: Connection, parent: Mark, kind: str, key: str, until_us: int) -> None:
+async def add_under_parent(
+    db: Connection, parent: Mark, kind: str, key: str, until_us: int
+) -> None:
     """Revoke one token, key or trust of a type that clients can create at will.
 
     `parent` is the mark that covers everything the caller can revoke, such as a user or the trust
-    in use. After `PARTS_MAX` revocations under one parent, each further call revokes the whole
+    in use. After `PER_PARENT_MAX` revocations under one parent, each further call revokes the whole
     parent.
     """
     name = "/".join(parent)
-    if await rows.count(db, revocation, revocation.c.parent == name) >= PARTS_MAX:
+    if await rows.count(db, revocation, revocation.c.parent == name) >= PER_PARENT_MAX:
         same = (revocation.c.kind == parent[0], revocation.c.key == parent[1])
         await rows.delete(db, revocation, revocation.c.parent == name, *same)
         kind, key = parent
     await add(db, kind, key, until_us, name)
 
 
-def log_in_of(identity: Identity) -> Mark:
+def parent_mark_of(identity: Identity) -> Mark:
     """Return a token's parent mark: its trust, application credential or user."""
     if identity.trust_id:
         return TRUST, identity.trust_id
@@ -79,6 +81,6 @@ async def follow(database: Database, revoked: RevocationList) -> None:
             return
 
 
-async def forget_before(db: Connection, us: int) -> int:
+async def purge_before(db: Connection, us: int) -> int:
     """Delete the events from before `us`, which concern only expired tokens."""
     return await rows.delete(db, revocation, revocation.c.until_us < us)

@@ -14,14 +14,14 @@ from authd.login import mfa_rules
 from authd.login.auth_result import AuthResult
 from authd.login.scope import Name, Scope
 from authd.resource import domains, projects
-from authd.service import TOKEN_LIFE_S, Service
+from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.application_credential import (
     application_credential,
     application_credential_role,
 )
 from authd.tables.federation import service_provider
 from authd.tables.trust import trust, trust_role
-from authd.times import instant, instant_or_none
+from authd.times import format_optional_time, format_time
 from core.api.fault import forbidden, not_found, unauthorized
 from core.auth.identity import Identity
 from core.auth.token import NONCE_BYTES, audit_text, seal
@@ -42,7 +42,7 @@ async def identity_for(
     if not mfa_rules.satisfied(proof.user["options"], proof.methods):
         raise unauthorized()
     now_us = authority.now_us()
-    expires_us = now_us + TOKEN_LIFE_S * 1_000_000
+    expires_us = now_us + TOKEN_LIFETIME_S * 1_000_000
     if proof.expires_us is not None:
         expires_us = min(expires_us, proof.expires_us)
     audit_ids = [audit_text(authority.env.random_bytes(16))]
@@ -86,7 +86,7 @@ async def _application_target(db: Connection, credential: Row, scope: Scope) -> 
     if not names:
         raise unauthorized()
     return {
-        **_of_project(project),
+        **_project_attributes(project),
         "roles": names,
         "application_credential_id": credential["id"],
         "access_limited": credential["limited"],
@@ -120,10 +120,10 @@ async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
         raise forbidden("The trustor no longer has the roles of the trust.")
     lent = await grants.with_implied(db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids})
     names = tuple(role["name"] for role in lent)
-    return {**target, **_of_project(project), "roles": names}
+    return {**target, **_project_attributes(project), "roles": names}
 
 
-def _of_project(project: Row) -> dict[str, Any]:
+def _project_attributes(project: Row) -> dict[str, Any]:
     return {
         "project_id": project["id"],
         "project_name": project["name"],
@@ -138,7 +138,7 @@ async def _target(db: Connection, proof: AuthResult, scope: Scope) -> dict[str, 
     if scope.kind == "project":
         project = await _project(db, scope)
         role_names = await _roles(db, proof, "project", project["id"])
-        return {**_of_project(project), "roles": role_names}
+        return {**_project_attributes(project), "roles": role_names}
     if scope.kind == "domain":
         domain = await _domain(db, scope.name.id, scope.name.name)
         return {
@@ -162,7 +162,7 @@ async def _default_target(db: Connection, proof: AuthResult) -> dict[str, Any]:
     )
     if not role_rows:
         return {}
-    return {**_of_project(project), "roles": tuple(role["name"] for role in role_rows)}
+    return {**_project_attributes(project), "roles": tuple(role["name"] for role in role_rows)}
 
 
 def _groups(proof: AuthResult) -> tuple[str, ...]:
@@ -202,7 +202,7 @@ async def _project(db: Connection, scope: Scope) -> Row:
     return row
 
 
-def sealed(authority: Service, identity: Identity) -> str:
+def encrypt_token(authority: Service, identity: Identity) -> str:
     """Encrypt an identity into a token."""
     key = authority.keyring.primary
     assert key is not None
@@ -222,11 +222,13 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> d
             "id": user["id"],
             "name": user["name"],
             "domain": {"id": user["domain_id"], "name": names[user["domain_id"]]},
-            "password_expires_at": instant_or_none(password["expires_us"] if password else None),
+            "password_expires_at": format_optional_time(
+                password["expires_us"] if password else None
+            ),
         },
         "audit_ids": list(identity.audit_ids),
-        "expires_at": instant(identity.expires_us),
-        "issued_at": instant(identity.issued_us),
+        "expires_at": format_time(identity.expires_us),
+        "issued_at": format_time(identity.issued_us),
     }
     await _render_delegation(db, identity, token)
     if identity.unscoped:
@@ -246,7 +248,7 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> d
         token["system"] = {"all": True}
     token["roles"] = await _render_roles(db, identity.roles)
     if with_catalog:
-        token["catalog"] = await catalog_render.of(db, identity)
+        token["catalog"] = await catalog_render.catalog_for(db, identity)
         providers = await _service_providers(db)
         if providers:
             token["service_providers"] = providers
@@ -278,7 +280,7 @@ async def _render_delegation(db: Connection, identity: Identity, token: dict[str
                 "restricted": not row["unrestricted"],
             }
             if row["limited"]:
-                rules = await access_rules_of(db, row["id"])
+                rules = await get_access_rules(db, row["id"])
                 token["application_credential"]["access_rules"] = rules
     if identity.trust_id:
         row = await rows.by_id(db, trust, identity.trust_id)
@@ -293,9 +295,9 @@ async def _render_delegation(db: Connection, identity: Identity, token: dict[str
         token["oauth2_credential"] = {"x5t#S256": identity.thumbprint}
 
 
-async def access_rules_of(db: Connection, credential_id: str) -> list[Row]:
+async def get_access_rules(db: Connection, credential_id: str) -> list[Row]:
     """Return the access rules of an application credential."""
-    rule_rows = await application_credentials.rules_of(db, credential_id)
+    rule_rows = await application_credentials.get_rules(db, credential_id)
     return [{name: row[name] for name in ("id", "service", "method", "path")} for row in rule_rows]
 
 

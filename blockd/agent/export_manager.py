@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from blockd.agent.exports_file import Served, read_served
+from blockd.agent.exports_file import ExportsFile, read_exports_file
 from blockd.agent.read_only import ReadOnly
 from blockd.agent.relay import Relay
 from blockd.agent.spool import Spool, SpooledDisk, resume, spool_root
@@ -40,7 +40,7 @@ NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 NAME_MAX = 64
 REOPEN_S = (0.5, 1.0, 2.0, 5.0)
 CHECK_S = 1.0  # Interval between checks for failed disks.
-LOOK_CHECKS = (
+CHECKS_PER_OWNERSHIP_QUERY = (
     # Checks between ownership queries. These disconnect idle clients; active ones are rejected
     # earlier.
     20
@@ -50,7 +50,7 @@ HOLD_S = 10.0  # Maximum time that writes are held for an operation across sever
 
 
 @dataclass(slots=True)
-class _Shared:
+class _SharedDisk:
     """A disk and the names of the exports that use it."""
 
     disk: Disk
@@ -65,7 +65,7 @@ class _Hold:
     timer: asyncio.TimerHandle
 
 
-class Host:
+class ExportManager:
     """All exports of one node.
 
     TLS clients connect to `address` and `port`; the port is 0 if TLS is not served.
@@ -83,7 +83,7 @@ class Host:
         if spools is None:
             raise Corrupt("NoBootId", "cannot read the kernel boot ID (is /proc mounted?)")
         self._spools = spools
-        served = read_served(path)  # The file contains only this node's exports.
+        served = read_exports_file(path)  # The file contains only this node's exports.
         self._calls = {call.name: call for call in served.exports}
         self._relay_calls = {call.name: call for call in served.relays}
         earlier = {call.volume_id: f"node {node}" for call in served.exports if not is_view(call)}
@@ -91,7 +91,7 @@ class Host:
         self._owners = served.owners or earlier
         self._relays: dict[str, Relay] = {}
         self._restoring: set[asyncio.Task[None]] = set()
-        self._disks: dict[tuple[str, str, int], _Shared] = {}
+        self._disks: dict[tuple[str, str, int], _SharedDisk] = {}
         self._holds: dict[frozenset[str], _Hold] = {}
         self._lock = asyncio.Lock()  # Serialises opening and closing of exports.
         self.address = "127.0.0.1"
@@ -211,7 +211,7 @@ class Host:
         disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[disk_key] = _Shared(await self._disk(call, anew=anew))
+            shared = self._disks[disk_key] = _SharedDisk(await self._disk(call, anew=anew))
         shared.users.add(call.name)
         try:
             return await self._export(call, shared.disk)
@@ -262,7 +262,7 @@ class Host:
         spool, info = self._spool(volume_id), await self._volumes.describe(volume_id)
         if info.owner != self._owners.get(volume_id):
             if not anew:
-                raise elsewhere(info)
+                raise attached_elsewhere_error(info)
             if call.after and call.after != info.writer:
                 raise Unavailable("Late", f"volume {volume_id} has a newer attachment")
             spool.remove()  # Discard the previous attachment's spool and exports.
@@ -329,7 +329,9 @@ class Host:
         """Periodically release attachments that have ended."""
         for number in count(1):
             await asyncio.sleep(CHECK_S)
-            if number % LOOK_CHECKS == 0 or any(map(has_ended, self._disks.values())):
+            if number % CHECKS_PER_OWNERSHIP_QUERY == 0 or any(
+                map(has_ended, self._disks.values())
+            ):
                 await self.drop_lost()
 
     async def drop_lost(self) -> None:
@@ -357,7 +359,7 @@ class Host:
         try:
             info = await self._volumes.describe(volume_id)
             if info.owner != self._owners.get(volume_id):
-                lost = elsewhere(info)
+                lost = attached_elsewhere_error(info)
         except NotFound as error:
             lost = error
         if lost is None and not has_ended(shared):
@@ -494,7 +496,7 @@ class Host:
         shared = self._disks.get((volume_id, "", 0))
         return set() if shared is None else shared.users
 
-    def _writers(self, volume_ids: Sequence[str]) -> list[_Shared]:
+    def _writers(self, volume_ids: Sequence[str]) -> list[_SharedDisk]:
         self._check_back(volume_ids)
         candidates = (
             self._disks.get((volume_id, "", 0)) for volume_id in dict.fromkeys(volume_ids)
@@ -522,7 +524,7 @@ class Host:
         calls = self._calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners
-        served = Served(
+        served = ExportsFile(
             [call for _, call in sorted(calls.items())],
             [relay_call for _, relay_call in sorted(relays.items())],
             owners,
@@ -541,14 +543,14 @@ def is_view(call: OpenCall) -> bool:
     return bool(call.snapshot_id or call.time_us)
 
 
-def elsewhere(info: VolumeInfo) -> Conflict:
+def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
     """Return the error for a volume that has since been attached elsewhere."""
     return Conflict(
         "AttachedElsewhere", f"the volume has since been attached by {info.owner or 'nobody'}"
     )
 
 
-def has_ended(shared: _Shared) -> bool:
+def has_ended(shared: _SharedDisk) -> bool:
     """Return True if the disk can no longer be written."""
     try:
         shared.disk.check()

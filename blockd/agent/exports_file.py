@@ -14,7 +14,7 @@ from core.errors import Corrupt
 log = logging.getLogger("ringstack.block")
 
 
-class Served(msgspec.Struct):
+class ExportsFile(msgspec.Struct):
     """The contents of the exports file.
 
     `owners` maps each volume ID to the owner name of this node's attachment.
@@ -25,16 +25,16 @@ class Served(msgspec.Struct):
     owners: dict[str, str] = {}
 
 
-def read_served(path: Path) -> Served:
+def read_exports_file(path: Path) -> ExportsFile:
     """Read the exports file, correcting a single flipped bit.
 
     A file with worse damage is renamed and treated as empty, so that new exports can still be
     served.
     """
     try:
-        return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=Served)
+        return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=ExportsFile)
     except FileNotFoundError:
-        return Served()
+        return ExportsFile()
     except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
         aside = path.with_suffix(".damaged")
         path.replace(aside)
@@ -45,4 +45,4 @@ def read_served(path: Path) -> Served:
             error,
             aside.name,
         )
-        return Served()
+        return ExportsFile()

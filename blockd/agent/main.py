@@ -10,8 +10,8 @@ import argparse
 import asyncio
 from pathlib import Path
 
-from blockd.agent.export_manager import Host
-from blockd.agent.rpc import Calls
+from blockd.agent.export_manager import ExportManager
+from blockd.agent.rpc import RpcServer
 from blockd.nbd.server import NbdServer, Tls, tls_of
 from core.installation import Installation, binding_of, reach_of
 from core.observability.metrics import Metrics
@@ -37,7 +37,7 @@ async def serve(data: Path) -> None:
     library = volumes_on(env, ClusterStore(cluster), installation.volume_keys)
     volumes = library.for_service(BLOCK_STORAGE)
     server = NbdServer(installation.volume_sockets)
-    host = Host(
+    host = ExportManager(
         volumes,
         server,
         installation.data / "block" / EXPORTS,
@@ -49,7 +49,7 @@ async def serve(data: Path) -> None:
     host.port = await listen(
         server, binding_of(config), installation.data / "block" / PORT, tls_of(trust)
     )
-    calls = Calls(env, secrets.cluster_key, host)
+    calls = RpcServer(env, secrets.cluster_key, host)
     await calls.frames.listen(installation.block_socket)
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))

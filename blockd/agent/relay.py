@@ -73,7 +73,7 @@ class Relay:
                     *self._place, limit=PIECE_BYTES
                 )
                 await self._secure(far_reader, far_writer, flags)
-            ways = (_pass_on(reader, far_writer), _pass_on(far_reader, writer))
+            ways = (_copy_stream(reader, far_writer), _copy_stream(far_reader, writer))
             both = [asyncio.ensure_future(way) for way in ways]
             try:
                 await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
@@ -103,7 +103,7 @@ class Relay:
         await writer.start_tls(self._client.context)
 
 
-async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy data from `reader` to `writer` until end of file."""
     while piece := await reader.read(PIECE_BYTES):
         writer.write(piece)

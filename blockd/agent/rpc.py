@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from blockd.agent import wire
-from blockd.agent.export_manager import Host
+from blockd.agent.export_manager import ExportManager
 from blockd.contract import ExportInfo, ExportRow, Limits
 from core.env import Env
 from core.errors import Full, RingstackError, Unavailable
@@ -27,10 +27,10 @@ CONNECT_S = 5.0
 Verb = Callable[[Any], Awaitable[msgspec.Struct | None]]
 
 
-class Calls:
+class RpcServer:
     """RPC server for callers that have authenticated with the installation's key."""
 
-    def __init__(self, env: Env, key: bytes, host: Host) -> None:
+    def __init__(self, env: Env, key: bytes, host: ExportManager) -> None:
         self.frames = FrameServer(env, key, self.handle)
         self._tasks: set[asyncio.Task[None]] = set()
         self._host = host
@@ -66,7 +66,7 @@ class Calls:
         try:
             reply = await verb(argument)
         except (RingstackError, OSError) as error:
-            failure = error if isinstance(error, RingstackError) else of_system(error)
+            failure = error if isinstance(error, RingstackError) else convert_os_error(error)
             head = msgspec.msgpack.encode(failure_of(failure))
             connection.reply(call, wire.FAILED, head)
             return
@@ -89,7 +89,7 @@ class Calls:
         return wire.ListReply(self._host.rows())
 
 
-def of_system(error: OSError) -> RingstackError:
+def convert_os_error(error: OSError) -> RingstackError:
     """Log an OSError and convert it to an error that can be sent to the caller."""
     log.error("a call failed: %s", error)
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:

@@ -41,7 +41,7 @@ log = logging.getLogger("ringstack.volume")
 
 RECORD = struct.Struct(">4sBIQQQ")
 MAGIC = b"SPL3"
-EARLIER = b"SPL2"  # The same format without SENT, which a 2026 release would read as zeros.
+PREVIOUS_MAGIC = b"SPL2"  # The same format without SENT, which a 2026 release would read as zeros.
 WRITE, ZERO, SENT = 1, 2, 3
 REPLAYED = "replayed"  # File of SENT records that track the progress of a replay.
 LONG_BYTES = 64 << 10
@@ -92,7 +92,7 @@ def decode_records(data: bytes) -> Iterator[Record]:
         record = Record(kind, offset, length, body)
         is_complete = kind == ZERO or len(body) == length
         first = turn if first is None else first
-        is_current = magic in {MAGIC, EARLIER} and turn == first
+        is_current = magic in {MAGIC, PREVIOUS_MAGIC} and turn == first
         if not is_current or not is_complete or _checksum(record, turn) != checksum:
             return
         at += len(body)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import allowed
-from blockd.api.schemas import CONNECTOR, nothing
+from blockd.access import get_authorized_row
+from blockd.api.schemas import CONNECTOR, ignored_body
 from blockd.db import attachments, job_queue, volumes
 from blockd.operations import export_placement
 from blockd.service import Service
@@ -23,21 +23,21 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 RULE = "volume_extension:volume_actions"
-SHORT = nullable(text(0, 255))
+SHORT_TEXT = nullable(text(0, 255))
 ATTACH = ObjectSchema(
     {
-        "instance_uuid": SHORT,
+        "instance_uuid": SHORT_TEXT,
         "mountpoint": text(1, 255),
-        "host_name": SHORT,
+        "host_name": SHORT_TEXT,
         "mode": nullable(choice("rw", "ro")),
     },
     ["mountpoint"],
     more=False,
 )
-DETACH = nullable(ObjectSchema({"attachment_id": SHORT}))
+DETACH = nullable(ObjectSchema({"attachment_id": SHORT_TEXT}))
 CONNECTION = ObjectSchema({"connector": CONNECTOR}, ["connector"])
 FORCE_DETACH = ObjectSchema(
-    {"attachment_id": SHORT, "connector": nullable(CONNECTOR)}, [], more=False
+    {"attachment_id": SHORT_TEXT, "connector": nullable(CONNECTOR)}, [], more=False
 )
 
 
@@ -51,8 +51,8 @@ class AttachActions:
     def actions(self) -> list[Action]:
         admin = "volume_extension:volume_admin_actions"
         return [
-            Action("os-reserve", f"{RULE}:reserve", self.reserve, 202, nothing),
-            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve, 202, nothing),
+            Action("os-reserve", f"{RULE}:reserve", self.reserve, 202, ignored_body),
+            Action("os-unreserve", f"{RULE}:unreserve", self.unreserve, 202, ignored_body),
             Action("os-begin_detaching", f"{RULE}:begin_detaching", self.begin_detaching, 202),
             Action("os-roll_detaching", f"{RULE}:roll_detaching", self.roll_detaching, 202),
             Action("os-attach", f"{RULE}:attach", self.attach, 202, ATTACH),
@@ -77,7 +77,9 @@ class AttachActions:
         ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
+        return await get_authorized_row(
+            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+        )
 
     async def _await_client(
         self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
@@ -108,18 +110,18 @@ class AttachActions:
             row = await self._row(db, call)
             if row["status"] != "attaching":
                 return
-            for attachment in await volumes.attachments_of(db, row["id"]):
+            for attachment in await volumes.get_attachments(db, row["id"]):
                 in_use = attachment["connection"] or attachment["instance_id"]
                 if attachment["status"] == "attaching" and not in_use:
                     await attachments.remove(db, self._service, attachment)
-            await attachments.settle_status(db, self._service, row["id"])
+            await attachments.recompute_status(db, self._service, row["id"])
 
     async def begin_detaching(self, call: ApiRequest) -> None:
         """Mark a volume as detaching."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use")
-            if not await volumes.attachments_of(db, row["id"]):
+            if not await volumes.get_attachments(db, row["id"]):
                 raise bad_request(f"Volume {row['id']} is not attached.")
             await self._await_client(db, call, row, VolumeEvent.AWAIT_DETACHMENT)
 
@@ -128,7 +130,7 @@ class AttachActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] == "detaching":
-                await attachments.settle_status(db, self._service, row["id"])
+                await attachments.recompute_status(db, self._service, row["id"])
 
     async def attach(self, call: ApiRequest) -> None:
         """Mark a volume as attached to an instance or a host."""
@@ -143,7 +145,7 @@ class AttachActions:
                 raise bad_request(f"Volume {row['id']} is read-only.")
             waiting = [
                 candidate
-                for candidate in await volumes.attachments_of(db, row["id"])
+                for candidate in await volumes.get_attachments(db, row["id"])
                 if candidate["status"] in {"reserved", "attaching"}
             ]
             shared = row["multiattach"] and row["status"] == "in-use"
@@ -172,7 +174,7 @@ class AttachActions:
         async with self._database.read() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "in-use", "detaching")
-            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.get_attachments(db, row["id"])
             attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
             await attachments.check_no_server(
                 db, self._service, call, *([attachment] if attachment else [])
@@ -186,7 +188,7 @@ class AttachActions:
             if attachment is not None:
                 await attachments.remove(db, self._service, attachment)
             else:
-                await attachments.settle_status(db, self._service, row["id"])
+                await attachments.recompute_status(db, self._service, row["id"])
 
     async def force_detach(self, call: ApiRequest) -> None:
         """Detach a volume in any status.
@@ -196,7 +198,7 @@ class AttachActions:
         body = call.body["os-force_detach"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.get_attachments(db, row["id"])
             attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
             if attachment is None:
                 raise bad_request(f"Volume {row['id']} is not attached.")
@@ -209,7 +211,7 @@ class AttachActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "attaching", "reserved", "in-use", "detaching")
-            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.get_attachments(db, row["id"])
             host = connector.get("host")
             same = [
                 candidate
@@ -226,7 +228,7 @@ class AttachActions:
             await attachments.check_no_server(db, self._service, call, attachment)
         export = await attachments.connect(self._service, row, attachment, connector)
         async with self._database.write() as db:
-            await attachments.connected(db, self._service, attachment, connector, export)
+            await attachments.record_connection(db, self._service, attachment, connector, export)
         return {"connection_info": export["connection"]}
 
     async def terminate(self, call: ApiRequest) -> None:
@@ -234,7 +236,7 @@ class AttachActions:
         connector = call.body["os-terminate_connection"]["connector"]
         async with self._database.read() as db:
             row = await self._row(db, call)
-            attachment_rows = await volumes.attachments_of(db, row["id"])
+            attachment_rows = await volumes.get_attachments(db, row["id"])
             host = connector.get("host")
             matching = [
                 candidate

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from blockd.access import about, allowed, caller_project_id, row_of
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.paths import both
-from blockd.api.schemas import CONNECTOR, nothing, single_key_body, uuid
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.paths import with_project_variants
+from blockd.api.schemas import CONNECTOR, ignored_body, single_key_body, uuid
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
 from blockd.service import Service
-from blockd.times import instant_or_none
+from blockd.times import format_optional_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -49,7 +49,7 @@ FILTERS = {
 LISTING = Listing(TABLE, FILTERS, {"id": "id", "created_at": "created_us", "status": "status"})
 
 
-def brief(row: Row) -> dict[str, Any]:
+def render_summary(row: Row) -> dict[str, Any]:
     """Render an attachment for a summary listing."""
     return {
         "id": row["id"],
@@ -62,8 +62,8 @@ def brief(row: Row) -> dict[str, Any]:
 def render(row: Row) -> dict[str, Any]:
     """Render an attachment with its connection information, as Nova expects."""
     return {
-        **brief(row),
-        "attached_at": instant_or_none(row["attached_us"]) or "",
+        **render_summary(row),
+        "attached_at": format_optional_time(row["attached_us"]) or "",
         "detached_at": "",
         "attach_mode": row["mode"],
         "connection_info": attachments.info_of(row["connection"]),
@@ -81,7 +81,9 @@ def redact_connection(call: ApiRequest, row: Row) -> Row:
     """
     if call.is_allowed("service_role") or call.is_allowed("context_is_admin"):
         return row
-    if row["instance_id"] is None and call.is_allowed("volume:attachment_update", of=about(row)):
+    if row["instance_id"] is None and call.is_allowed(
+        "volume:attachment_update", of=policy_target(row)
+    ):
         return row
     return {**row, "connection": None}
 
@@ -96,8 +98,10 @@ class Attachments:
     def routes(self) -> list[Route]:
         top, single = "/attachments", "/attachments/{attachment_id}"
         rule, get_rule = "volume:attachment", "volume:get"
-        done = Action("os-complete", f"{rule}_complete", self.complete, 204, nothing, since=(3, 44))
-        return both(
+        done = Action(
+            "os-complete", f"{rule}_complete", self.complete, 204, ignored_body, since=(3, 44)
+        )
+        return with_project_variants(
             [
                 Route("GET", top, get_rule, self.list, since=SINCE),
                 Route("GET", f"{top}/detail", get_rule, self.detail, since=SINCE),
@@ -111,24 +115,26 @@ class Attachments:
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["attachment_id"]
-        return await allowed(db, call, TABLE, name, "Volume attachment")
+        return await get_authorized_row(db, call, TABLE, name, "Volume attachment")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *owned(call, TABLE))
+        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List attachment summaries."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(call, "attachments", result_page, map(brief, result_page.rows), counts=False)
+        return list_response(
+            call, "attachments", result_page, map(render_summary, result_page.rows), counts=False
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List attachments with details."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
         views = [render(redact_connection(call, row)) for row in result_page.rows]
-        return answer(call, "attachments", result_page, views, counts=False)
+        return list_response(call, "attachments", result_page, views, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an attachment."""
@@ -143,10 +149,12 @@ class Attachments:
         if "mode" in attributes and call.microversion < (3, 54):
             raise bad_request("Additional properties are not allowed ('mode' was unexpected)")
         async with self._database.write() as db:
-            volume = await row_of(db, call, volumes.TABLE, attributes["volume_uuid"], "Volume")
-            call.allow(of=about(volume))
+            volume = await get_visible_row(
+                db, call, volumes.TABLE, attributes["volume_uuid"], "Volume"
+            )
+            call.allow(of=policy_target(volume))
             if volume["multiattach"] and volume["bootable"]:
-                call.allow("volume:multiattach_bootable_volume", of=about(volume))
+                call.allow("volume:multiattach_bootable_volume", of=policy_target(volume))
             row = await attachments.reserve(
                 db,
                 self._service,
@@ -163,7 +171,7 @@ class Attachments:
         try:
             export = await attachments.connect(self._service, volume, row, connector)
             async with self._database.write() as db:
-                await attachments.connected(db, self._service, row, connector, export)
+                await attachments.record_connection(db, self._service, row, connector, export)
                 return await attachments.get(db, row["id"])
         except Exception:
             if made:
@@ -177,7 +185,7 @@ class Attachments:
             row = await self._row(db, call)
             volume = await volumes.get(db, row["volume_id"])
             await attachments.check_no_server(db, self._service, call, row)
-            others = await volumes.attachments_of(db, volume["id"])
+            others = await volumes.get_attachments(db, volume["id"])
         if row["status"] == "attached":
             raise bad_request("The attachment is complete: it cannot be updated.")
         others = [one_of for one_of in others if one_of["id"] != row["id"]]
@@ -203,8 +211,8 @@ class Attachments:
         await export_placement.close_export(self._service, row)
         async with self._database.write() as db:
             await attachments.remove(db, self._service, row)
-            left = await volumes.attachments_of(db, row["volume_id"])
-        return {"attachments": [brief(one_of) for one_of in left]}
+            left = await volumes.get_attachments(db, row["volume_id"])
+        return {"attachments": [render_summary(one_of) for one_of in left]}
 
     async def _check_caller(self, call: ApiRequest, row: Row) -> None:
         """Reject user deletion of an attachment that an instance uses (CVE-2023-2088).

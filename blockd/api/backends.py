@@ -9,14 +9,14 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
-from blockd.api.schemas import nothing
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
+from blockd.api.schemas import ignored_body
 from blockd.db import snapshots, volume_types, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, Route
@@ -26,9 +26,15 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = service_tables.service
-SHORT = nullable(text(0, 255))
+SHORT_TEXT = nullable(text(0, 255))
 TARGET = ObjectSchema(
-    {"host": SHORT, "cluster": SHORT, "binary": SHORT, "service": SHORT, "disabled_reason": SHORT}
+    {
+        "host": SHORT_TEXT,
+        "cluster": SHORT_TEXT,
+        "binary": SHORT_TEXT,
+        "service": SHORT_TEXT,
+        "disabled_reason": SHORT_TEXT,
+    }
 )
 RULE = "volume_extension:services"
 # The object store tracks capacity, so the pool reports its capacity as "unknown", as Cinder pools
@@ -66,7 +72,7 @@ class Services:
                 ("disable-log-reason", self.disable_with_reason),
             )
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{RULE}:index", self.list),
                 *changes,
@@ -76,8 +82,8 @@ class Services:
                     "PUT", f"{top}/failover_host", "volume:failover_host", self.fail, 202, TARGET
                 ),
                 Route("PUT", f"{top}/failover", "volume:failover_host", self.fail, 202, TARGET),
-                Route("PUT", f"{top}/get-log", update, self.log_levels, 200, nothing),
-                Route("PUT", f"{top}/set-log", update, self.set_log, 202, nothing),
+                Route("PUT", f"{top}/get-log", update, self.log_levels, 200, ignored_body),
+                Route("PUT", f"{top}/set-log", update, self.set_log, 202, ignored_body),
             ]
         )
 
@@ -111,7 +117,7 @@ class Services:
             "zone": ZONE,
             "status": "disabled" if service_row.get("disabled") else "enabled",
             "state": "up",
-            "updated_at": instant(self._service.now_us()),
+            "updated_at": format_time(self._service.now_us()),
             "disabled_reason": service_row.get("reason"),
         }
         if binary == "cinder-volume":
@@ -137,7 +143,7 @@ class Services:
         if not binary:
             raise bad_request("Missing required element 'binary' in request body.")
         if (binary, host) not in binaries(self._service):
-            raise absent("Service", f"{binary[:80]} on host {host[:80]}")
+            raise resource_not_found("Service", f"{binary[:80]} on host {host[:80]}")
         return host, binary
 
     async def _set(self, host: str, binary: str, **changes: Any) -> None:
@@ -230,7 +236,7 @@ class Hosts:
 
     def routes(self) -> list[Route]:
         rule = "volume_extension:hosts"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/os-hosts", rule, self.list),
                 Route("GET", "/os-hosts/{host_name}", rule, self.show),
@@ -240,7 +246,7 @@ class Hosts:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the hosts."""
         call.allow()
-        now = instant(self._service.now_us())
+        now = format_time(self._service.now_us())
         return {
             "hosts": [
                 {
@@ -260,7 +266,7 @@ class Hosts:
         call.allow()
         host = call.variables["host_name"]
         if host not in {name for _, name in binaries(self._service)}:
-            raise absent("Host", host[:80])
+            raise resource_not_found("Host", host[:80])
         totals: dict[str, list[int]] = {}
         async with self._database.read() as db:
             for at, table in ((0, volumes.TABLE), (2, snapshots.TABLE)):
@@ -300,7 +306,7 @@ class Pools:
     def routes(self) -> list[Route]:
         pools = "scheduler_extension:scheduler_stats:get_pools"
         clusters = "clusters"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/scheduler-stats/get_pools", pools, self.pools),
                 Route(
@@ -321,7 +327,7 @@ class Pools:
                     "workers:cleanup",
                     self.cleanup,
                     202,
-                    nothing,
+                    ignored_body,
                     since=(3, 24),
                 ),
             ]
@@ -346,7 +352,7 @@ class Pools:
                 "multiattach": True,
                 "thin_provisioning_support": True,
                 "thick_provisioning_support": False,
-                "timestamp": instant(self._service.now_us()),
+                "timestamp": format_time(self._service.now_us()),
             }
         return {"pools": [body]}
 
@@ -355,7 +361,7 @@ class Pools:
         call.allow()
         host = call.variables["host_name"]
         if host not in {self._service.host, self._service.pool}:
-            raise absent("Service", f"cinder-volume on host {host[:80]}")
+            raise resource_not_found("Service", f"cinder-volume on host {host[:80]}")
         return {
             "namespace": f"OS::Storage::Capabilities::{self._service.host}",
             "vendor_name": volume_types.VENDOR,
@@ -386,7 +392,7 @@ class Pools:
     async def cluster(self, call: ApiRequest) -> None:
         """Reject the request with 404, because the service has no clusters."""
         call.allow()
-        raise absent("Cluster", call.variables["name"][:80])
+        raise resource_not_found("Cluster", call.variables["name"][:80])
 
     async def cleanup(self, call: ApiRequest) -> dict[str, Any]:
         """Do nothing, because the jobs of a dead process are taken over automatically."""

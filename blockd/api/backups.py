@@ -7,27 +7,27 @@ from typing import Any
 
 import msgspec
 
-from blockd.access import about, allowed, caller_project_id, row_of
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.paths import both, links
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import (
     DESCRIPTION,
     NAME,
     as_bool,
     flag,
+    ignored_body,
     metadata,
-    nothing,
     single_key_body,
     stripped,
     uuid,
 )
-from blockd.backup.manifest import About
+from blockd.backup.manifest import VolumeAttributes
 from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
 from blockd.operations import create_volume
 from blockd.operations.copy_volume import owner_of
 from blockd.service import ZONE, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
-from blockd.times import instant, instant_or_none
+from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -112,7 +112,7 @@ class Record(msgspec.Struct, frozen=True):
     parent_id: str | None = None
 
 
-def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format the backup summary used in lists and in create and update responses."""
     body = {
         "id": row["id"],
@@ -138,9 +138,9 @@ def format_backup(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, An
         "object_count": row["object_count"],
         "container": row["container"],
         "availability_zone": row["availability_zone"],
-        "created_at": instant(row["created_us"]),
-        "updated_at": instant_or_none(row["updated_us"]),
-        "data_timestamp": instant_or_none(row["data_us"]),
+        "created_at": format_time(row["created_us"]),
+        "updated_at": format_optional_time(row["updated_us"]),
+        "data_timestamp": format_optional_time(row["data_us"]),
         "fail_reason": row["fail_reason"],
         "volume_id": row["volume_id"],
         "snapshot_id": row["snapshot_id"],
@@ -149,7 +149,7 @@ def format_backup(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, An
         "links": links(call, "backups", row["id"]),
     }
     if call.microversion >= (3, 18) and call.is_allowed(
-        "backup:backup_project_attribute", of=about(row)
+        "backup:backup_project_attribute", of=policy_target(row)
     ):
         body["os-backup-project-attr:project_id"] = row["project_id"]
     if call.microversion >= (3, 43):
@@ -172,10 +172,12 @@ class Backups:
         top, single = "/backups", "/backups/{backup_id}"
         actions = [
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, STATUS),
-            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, nothing),
+            Action(
+                "os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, ignored_body
+            ),
         ]
         update = "backup:update"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "backup:get_all", self.list),
                 Route("GET", f"{top}/detail", "backup:get_all", self.detail),
@@ -193,24 +195,26 @@ class Backups:
         )
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, TABLE, call.variables["backup_id"], "Backup")
+        return await get_authorized_row(db, call, TABLE, call.variables["backup_id"], "Backup")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *owned(call, TABLE))
+        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List backups with their names and links."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(call, "backups", result_page, [brief(call, row) for row in result_page.rows])
+        return list_response(
+            call, "backups", result_page, [format_summary(call, row) for row in result_page.rows]
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List backups in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-            parents = await backups.children_of(db, *(row["id"] for row in result_page.rows))
-        return answer(
+            parents = await backups.with_dependents(db, *(row["id"] for row in result_page.rows))
+        return list_response(
             call,
             "backups",
             result_page,
@@ -221,7 +225,7 @@ class Backups:
         """Show a backup."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-            parents = await backups.children_of(db, row["id"])
+            parents = await backups.with_dependents(db, row["id"])
         return {"backup": format_backup(call, row, parents)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -230,10 +234,10 @@ class Backups:
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:
-            if await disabled_services.is_off(db, disabled_services.BACKUP):
+            if await disabled_services.is_disabled(db, disabled_services.BACKUP):
                 raise Fault(503, "The backup service is disabled.")
-            volume = await row_of(db, call, volumes.TABLE, body["volume_id"], "Volume")
-            call.allow(of=about(volume))
+            volume = await get_visible_row(db, call, volumes.TABLE, body["volume_id"], "Volume")
+            call.allow(of=policy_target(volume))
             pin = await self._snapshot(db, call, body, volume)
             if pin is None:
                 self._check_volume(body, volume)
@@ -255,9 +259,9 @@ class Backups:
                 deadline_s=backups.DEADLINE_S,
                 volume_id=volume["id"],
                 snapshot_id=body.get("snapshot_id"),
-                about={name: volume[name] for name in About.__struct_fields__},
+                about={name: volume[name] for name in VolumeAttributes.__struct_fields__},
             )
-        return {"backup": brief(call, row)}
+        return {"backup": format_summary(call, row)}
 
     def _check_volume(self, body: Row, volume: Row) -> None:
         forced = as_bool(body.get("force", False))
@@ -268,7 +272,7 @@ class Backups:
     ) -> Row | None:
         if not body.get("snapshot_id"):
             return None
-        row = await row_of(db, call, snapshots.TABLE, body["snapshot_id"], "Snapshot")
+        row = await get_visible_row(db, call, snapshots.TABLE, body["snapshot_id"], "Snapshot")
         if row["volume_id"] != volume["id"]:
             raise bad_request(f"Snapshot {row['id']} does not belong to volume {volume['id']}.")
         if row["status"] != "available":
@@ -278,7 +282,7 @@ class Backups:
     async def _parent(self, db: Connection, call: ApiRequest, body: Row, volume: Row) -> Row | None:
         if not as_bool(body.get("incremental", False)):
             return None
-        parent = await backups.newest_of(db, volume["id"], caller_project_id(call))
+        parent = await backups.get_latest(db, volume["id"], caller_project_id(call))
         if parent is None:
             raise bad_request("No backups available to do an incremental backup.")
         return parent
@@ -328,7 +332,7 @@ class Backups:
             row = await self._row(db, call)
             await backups.change(db, self._service, row["id"], **changes)
             row = await backups.get(db, row["id"])
-        return {"backup": brief(call, row)}
+        return {"backup": format_summary(call, row)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a backup."""
@@ -340,7 +344,7 @@ class Backups:
     async def _begin_delete(
         self, db: Connection, call: ApiRequest, row: Row, event: BackupEvent
     ) -> None:
-        if await backups.children_of(db, row["id"]):
+        if await backups.with_dependents(db, row["id"]):
             raise bad_request("Incremental backups exist for this backup.")
         await backups.begin(db, self._service, row, event)
         await job_queue.add(
@@ -360,7 +364,7 @@ class Backups:
             raise bad_request("Must specify a valid status: available or error")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await job_queue.forget(db, row["id"], "backup.delete")
+            await job_queue.cancel_queued(db, row["id"], "backup.delete")
             await backups.change(db, self._service, row["id"], status=status)
 
     async def restore(self, call: ApiRequest) -> dict[str, Any]:
@@ -394,8 +398,8 @@ class Backups:
         }
 
     async def _target(self, db: Connection, call: ApiRequest, volume_id: str, row: Row) -> Row:
-        volume = await row_of(db, call, volumes.TABLE, volume_id, "Volume")
-        call.allow(of=about(volume))
+        volume = await get_visible_row(db, call, volumes.TABLE, volume_id, "Volume")
+        call.allow(of=policy_target(volume))
         volumes.check_status(volume, "available")
         if volume["size"] < row["size"]:
             raise bad_request(
@@ -432,7 +436,7 @@ class Backups:
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
         body = call.part("backup-record")
-        record = decoded(body["backup_url"])
+        record = decode_record(body["backup_url"])
         if body["backup_service"] != SERVICE:
             raise bad_request(f"Backup service {body['backup_service'][:80]} could not be found.")
         uuid(record.id, "id")
@@ -441,12 +445,12 @@ class Backups:
                 raise bad_request(f"Backup {record.id} already exists.")
             quota_deltas = {"backups": 1, "backup_gigabytes": record.size}
             await quotas.check(db, project_id, quota_deltas)
-            row = imported(self._service, call, record)
+            row = imported_backup_row(self._service, call, record)
             await rows.insert(db, TABLE, row)
-        return {"backup": brief(call, row)}
+        return {"backup": format_summary(call, row)}
 
 
-def decoded(url: str) -> Record:
+def decode_record(url: str) -> Record:
     """Decode and validate the record in a `backup_url`.
 
     Raises:
@@ -471,7 +475,7 @@ def decoded(url: str) -> Record:
     return record
 
 
-def imported(service: Service, call: ApiRequest, record: Record) -> Row:
+def imported_backup_row(service: Service, call: ApiRequest, record: Record) -> Row:
     """Build the row for an imported backup, whose objects are read in place.
 
     Some of the objects belong to the parent backup, which may be imported later.

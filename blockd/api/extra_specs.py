@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.api.paths import both
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import integer, single_key_body, specs
 from blockd.api.volume_types import readable
 from blockd.db import volume_types
@@ -17,7 +17,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-MANY = single_key_body("extra_specs", specs)
+SPECS_BODY = single_key_body("extra_specs", specs)
 RULE = "volume_extension:types_extra_specs"
 ENCRYPTION = {
     "provider": text(0, 255),
@@ -29,7 +29,7 @@ CREATE = single_key_body(
     "encryption", ObjectSchema(ENCRYPTION, ["provider", "control_location"], more=False)
 )
 UPDATE = single_key_body("encryption", ObjectSchema(ENCRYPTION, more=False))
-SEALED = "volume_extension:volume_type_encryption"
+ENCRYPTION_RULE = "volume_extension:volume_type_encryption"
 
 
 class ExtraSpecs:
@@ -43,10 +43,10 @@ class ExtraSpecs:
         top = "/types/{type_id}/extra_specs"
         single = f"{top}/{{key}}"
         single_body = ObjectSchema({}, least=1)
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{RULE}:index", self.list),
-                Route("POST", top, f"{RULE}:create", self.add, 200, MANY),
+                Route("POST", top, f"{RULE}:create", self.add, 200, SPECS_BODY),
                 Route("GET", single, f"{RULE}:show", self.show),
                 Route("PUT", single, f"{RULE}:update", self.set, 200, single_body),
                 Route("DELETE", single, f"{RULE}:delete", self.remove, 202),
@@ -127,13 +127,13 @@ class EncryptionTypes:
     def routes(self) -> list[Route]:
         top = "/types/{type_id}/encryption"
         single = f"{top}/{{name}}"
-        return both(
+        return with_project_variants(
             [
-                Route("GET", top, f"{SEALED}:get", self.show),
-                Route("POST", top, f"{SEALED}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{SEALED}:get", self.item),
-                Route("PUT", single, f"{SEALED}:update", self.update, 200, UPDATE),
-                Route("DELETE", single, f"{SEALED}:delete", self.delete, 202),
+                Route("GET", top, f"{ENCRYPTION_RULE}:get", self.show),
+                Route("POST", top, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE),
+                Route("GET", single, f"{ENCRYPTION_RULE}:get", self.item),
+                Route("PUT", single, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE),
+                Route("DELETE", single, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
             ]
         )
 

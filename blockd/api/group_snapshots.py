@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, caller_project_id, row_of
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.paths import both
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SnapshotEvent
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
@@ -43,7 +43,7 @@ LISTING = Listing(
 )
 
 
-def brief(row: Row) -> dict[str, Any]:
+def format_summary(row: Row) -> dict[str, Any]:
     """Format a group snapshot summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
@@ -57,7 +57,7 @@ def format_group_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
         "name": row["name"],
         "description": row["description"],
         "status": row["status"],
-        "created_at": instant(row["created_us"]),
+        "created_at": format_time(row["created_us"]),
     }
     if call.microversion >= (3, 58) and call.is_allowed("group:group_project_attribute"):
         body["project_id"] = row["project_id"]
@@ -79,7 +79,7 @@ class GroupSnapshots:
         reset = Action(
             "reset_status", "group:reset_group_snapshot_status", self.reset, 202, STATUS, (3, 19)
         )
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, get_all, self.list, since=SINCE),
                 Route("GET", f"{top}/detail", get_all, self.detail, since=SINCE),
@@ -93,18 +93,22 @@ class GroupSnapshots:
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["group_snapshot_id"]
-        return await allowed(db, call, TABLE, name, "Group snapshot")
+        return await get_authorized_row(db, call, TABLE, name, "Group snapshot")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *owned(call, TABLE))
+        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List group snapshots with their IDs and names."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(
-            call, "group_snapshots", result_page, map(brief, result_page.rows), counts=False
+        return list_response(
+            call,
+            "group_snapshots",
+            result_page,
+            map(format_summary, result_page.rows),
+            counts=False,
         )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
@@ -112,7 +116,7 @@ class GroupSnapshots:
         async with self._database.read() as db:
             result_page = await self._page(db, call)
         bodies = [format_group_snapshot(call, row) for row in result_page.rows]
-        return answer(call, "group_snapshots", result_page, bodies, counts=False)
+        return list_response(call, "group_snapshots", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group snapshot."""
@@ -125,9 +129,9 @@ class GroupSnapshots:
         body = call.part("group_snapshot")
         call.allow(of={"project_id": caller_project_id(call)})
         async with self._database.write() as db:
-            group = await row_of(db, call, groups.TABLE, body["group_id"], "Group")
-            call.allow(of=about(group))
-            members = await groups.volumes_of(db, group["id"])
+            group = await get_visible_row(db, call, groups.TABLE, body["group_id"], "Group")
+            call.allow(of=policy_target(group))
+            members = await groups.get_volumes(db, group["id"])
             if not members:
                 raise bad_request(f"Group {group['id']} has no volumes.")
             if group["status"] != "available":
@@ -152,7 +156,7 @@ class GroupSnapshots:
                     db, self._service, call, volume, given_for, group_snapshot_id=row["id"]
                 )
             await job_queue.add(db, self._service, call, "group_snapshot.create", row["id"])
-        return {"group_snapshot": {**brief(row), "group_type_id": row["group_type_id"]}}
+        return {"group_snapshot": {**format_summary(row), "group_type_id": row["group_type_id"]}}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name or description of a group snapshot."""
@@ -170,7 +174,7 @@ class GroupSnapshots:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error", "error_deleting"}:
                 raise bad_request(f"Invalid group snapshot: {row['id']} is {row['status']}.")
-            for pin in await groups.snapshots_of(db, row["id"]):
+            for pin in await groups.get_snapshots(db, row["id"]):
                 await snapshots.move(db, self._service, pin["id"], SnapshotEvent.FORCE_DELETE)
             await rows.update(db, TABLE, row["id"], {"status": "deleting"})
             await job_queue.add(

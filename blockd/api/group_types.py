@@ -6,12 +6,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, answer, page
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
+from blockd.api.listing import Listing, list_response, page
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import groups
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -69,7 +69,7 @@ class GroupTypes:
         inner = f"{single}/group_specs"
         item = f"{inner}/{{key}}"
         item_body = ObjectSchema({}, least=1)
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, READ, self.list, since=SINCE),
                 Route("POST", top, f"{RULE}:create", self.create, 202, CREATE, since=SINCE),
@@ -90,7 +90,7 @@ class GroupTypes:
         name = call.variables["group_type_id"]
         row = await rows.by_id(db, TABLE, name)
         if row is None or not (row["is_public"] or call.is_allowed("context_is_admin")):
-            raise absent("Group type", name[:80])
+            raise resource_not_found("Group type", name[:80])
         return row
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -111,7 +111,7 @@ class GroupTypes:
         async with self._database.read() as db:
             result_page = await page(db, call, LISTING, *where)
         bodies = [format_group_type(call, row) for row in result_page.rows]
-        return answer(call, "group_types", result_page, bodies, counts=False)
+        return list_response(call, "group_types", result_page, bodies, counts=False)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a group type."""

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, caller_project_id, row_of
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.service import ZONE, Service
 from blockd.states import VolumeEvent
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -82,7 +82,7 @@ LISTING = Listing(
 )
 
 
-def brief(row: Row) -> dict[str, Any]:
+def format_summary(row: Row) -> dict[str, Any]:
     """Format a group summary for a list."""
     return {"id": row["id"], "name": row["name"]}
 
@@ -95,7 +95,7 @@ def format_group(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[
         "description": row["description"],
         "status": row["status"],
         "availability_zone": row["availability_zone"],
-        "created_at": instant(row["created_us"]),
+        "created_at": format_time(row["created_us"]),
         "group_type": row["group_type_id"],
         "volume_types": row["volume_types"],
     }
@@ -130,7 +130,7 @@ class Groups:
             )
         ]
         status = "group:reset_status"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "group:get_all", self.list, since=SINCE),
                 Route("GET", f"{top}/detail", "group:get_all", self.detail, since=SINCE),
@@ -155,17 +155,19 @@ class Groups:
         )
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, TABLE, call.variables["group_id"], "Group")
+        return await get_authorized_row(db, call, TABLE, call.variables["group_id"], "Group")
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *owned(call, TABLE))
+        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List groups with their IDs and names."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(call, "groups", result_page, map(brief, result_page.rows), counts=False)
+        return list_response(
+            call, "groups", result_page, map(format_summary, result_page.rows), counts=False
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List groups in detail."""
@@ -174,18 +176,18 @@ class Groups:
             result_page = await self._page(db, call)
             bodies = [
                 format_group(
-                    call, row, await groups.volumes_of(db, row["id"]) if with_volumes else None
+                    call, row, await groups.get_volumes(db, row["id"]) if with_volumes else None
                 )
                 for row in result_page.rows
             ]
-        return answer(call, "groups", result_page, bodies, counts=False)
+        return list_response(call, "groups", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
         with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
             row = await self._row(db, call)
-            members = await groups.volumes_of(db, row["id"]) if with_volumes else None
+            members = await groups.get_volumes(db, row["id"]) if with_volumes else None
         return {"group": format_group(call, row, members)}
 
     def _new_row(self, call: ApiRequest, body: Row, **columns: Any) -> Row:
@@ -211,10 +213,10 @@ class Groups:
         if zone != ZONE:
             raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
         async with self._database.write() as db:
-            kind = await groups.type_of(db, call, body["group_type"])
+            kind = await groups.get_type(db, call, body["group_type"])
             type_ids = []
             for reference in body["volume_types"]:
-                volume_type = await create_volume.type_of(
+                volume_type = await create_volume.resolve_type(
                     db, call, {"volume_type": reference}, create_volume.Source()
                 )
                 type_ids.append(volume_type["id"])
@@ -227,7 +229,7 @@ class Groups:
                 volume_types=type_ids,
             )
             await rows.insert(db, TABLE, row)
-        return {"group": brief(row)}
+        return {"group": format_summary(row)}
 
     async def copy(self, call: ApiRequest) -> dict[str, Any]:
         """Create a group from a group snapshot or from another group."""
@@ -238,17 +240,17 @@ class Groups:
             raise bad_request("Exactly one of group_snapshot_id and source_group_id must be given.")
         async with self._database.write() as db:
             if pin_id:
-                pin = await row_of(db, call, groups.SNAPSHOTS, pin_id, "Group snapshot")
-                source = await groups_get(db, pin["group_id"])
+                pin = await get_visible_row(db, call, groups.SNAPSHOTS, pin_id, "Group snapshot")
+                source = await get_group(db, pin["group_id"])
                 parts = [
                     {"snapshot_id": one_of["id"], "volume_type": one_of["volume_type_id"]}
-                    for one_of in await groups.snapshots_of(db, pin_id)
+                    for one_of in await groups.get_snapshots(db, pin_id)
                 ]
             else:
-                source = await row_of(db, call, TABLE, source_id, "Group")
+                source = await get_visible_row(db, call, TABLE, source_id, "Group")
                 parts = [
                     {"source_volid": one_of["id"], "volume_type": one_of["volume_type_id"]}
-                    for one_of in await groups.volumes_of(db, source["id"])
+                    for one_of in await groups.get_volumes(db, source["id"])
                 ]
             if not parts:
                 raise bad_request("The source has no volumes.")
@@ -268,7 +270,7 @@ class Groups:
             await job_queue.add(
                 db, self._service, call, "group.await", row["id"], deadline_s=create_volume.COPY_S
             )
-        return {"group": brief(row)}
+        return {"group": format_summary(row)}
 
     async def update(self, call: ApiRequest) -> None:
         """Update the name, description or member volumes of a group."""
@@ -286,7 +288,7 @@ class Groups:
             for name in joining:
                 await self._join(db, call, row, name)
             for name in leaving:
-                volume = await row_of(db, call, volumes.TABLE, name, "Volume")
+                volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
                 if volume["group_id"] != row["id"]:
                     raise bad_request(f"Volume {name} is not in group {row['id']}.")
                 volumes.check_status(volume, "available", "in-use", "error", "error_deleting")
@@ -294,7 +296,7 @@ class Groups:
             await groups.change(db, self._service, row["id"], **changes)
 
     async def _join(self, db: Connection, call: ApiRequest, row: Row, name: str) -> None:
-        volume = await row_of(db, call, volumes.TABLE, name, "Volume")
+        volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
         if volume["group_id"] == row["id"]:
             return
         if volume["group_id"] is not None:
@@ -311,7 +313,7 @@ class Groups:
         with_volumes = as_bool(call.body["delete"].get("delete-volumes", False))
         async with self._database.write() as db:
             row = await self._row(db, call)
-            members = await groups.volumes_of(db, row["id"])
+            members = await groups.get_volumes(db, row["id"])
             if members and not with_volumes:
                 raise bad_request("Group is not empty: delete-volumes must be set.")
             if row["status"] not in {"available", "error", "error_deleting"}:
@@ -344,11 +346,11 @@ class Groups:
         """
         async with self._database.read() as db:
             row = await self._row(db, call)
-        call.allow(of=about(row))
+        call.allow(of=policy_target(row))
         raise Fault(501, "Group replication is not supported: the object store replicates volumes.")
 
 
-async def groups_get(db: Connection, group_id: str) -> Row:
+async def get_group(db: Connection, group_id: str) -> Row:
     """Return a group row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:

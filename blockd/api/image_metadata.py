@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import allowed
-from blockd.api.schemas import metadata, nothing, single_key_body
+from blockd.access import get_authorized_row
+from blockd.api.schemas import ignored_body, metadata, single_key_body
 from blockd.db import volumes
 from blockd.service import Service
 from core.api.action import Action
@@ -39,11 +39,13 @@ class ImageMetadata:
                 200,
                 single_key_body("key", text(1, 255)),
             ),
-            Action("os-show_image_metadata", f"{rule}:show", self.show, 200, nothing),
+            Action("os-show_image_metadata", f"{rule}:show", self.show, 200, ignored_body),
         ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
+        return await get_authorized_row(
+            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+        )
 
     async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Add or overwrite image metadata items."""

@@ -26,7 +26,7 @@ LIMIT_MAX = 1000
 OFFSET_MAX = 2**31 - 1
 TRUE = frozenset({"1", "true", "t", "yes", "y", "on"})
 FALSE = frozenset({"0", "false", "f", "no", "n", "off"})
-WHOLE = re.compile(r"-?[0-9]{1,12}")
+INTEGER = re.compile(r"-?[0-9]{1,12}")
 LIKE_SINCE = (3, 34)
 COUNT_SINCE = (3, 45)
 OBJECT_FILTERS = {"metadata": "metadata", "glance_metadata": "image_metadata"}
@@ -51,7 +51,7 @@ class Page(NamedTuple):
     more: bool
 
 
-def truth(text: str, parameter: str) -> bool:
+def parse_boolean(text: str, parameter: str) -> bool:
     """Parse a boolean query value, or raise a 400 Fault."""
     if text.strip().lower() in TRUE:
         return True
@@ -78,7 +78,7 @@ def all_projects(call: ApiRequest) -> bool:
     """Return True if an administrator requests the resources of all projects."""
     flag_value = call.query.get("all_tenants") or call.query.get("all_projects")
     admin = call.is_allowed("context_is_admin")
-    return admin and flag_value is not None and truth(flag_value or "1", "all_tenants")
+    return admin and flag_value is not None and parse_boolean(flag_value or "1", "all_tenants")
 
 
 def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]]:
@@ -137,9 +137,9 @@ def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool
 
 def _equal(column: sa.Column[Any], value: str, field: str) -> sa.ColumnElement[bool]:
     if isinstance(column.type, sa.Boolean):
-        return column == truth(value, field)
+        return column == parse_boolean(value, field)
     if isinstance(column.type, sa.BigInteger):
-        if not WHOLE.fullmatch(value):
+        if not INTEGER.fullmatch(value):
             return sa.false()
         return column == int(value)
     return column == value
@@ -165,14 +165,14 @@ async def page(
         str(id_row[0])
         for id_row in (await db.execute(statement)).all()
         if all(
-            _holds(stored, required)
+            _contains_items(stored, required)
             for stored, required in zip(id_row[1:], inside.values(), strict=True)
         )
     ]
     marker = call.query.get("marker")
     if marker is not None:
         if marker not in ids:
-            raise await _lost_marker(db, listing, marker)
+            raise await _marker_error(db, listing, marker)
         start += ids.index(marker) + 1
     chosen = ids[start : start + limit]
     by_id = {
@@ -207,20 +207,20 @@ def parse_metadata_filters(call: ApiRequest, listing: Listing) -> dict[str, dict
     return required_by_column
 
 
-def _holds(stored: object, required: Mapping[str, str]) -> bool:
+def _contains_items(stored: object, required: Mapping[str, str]) -> bool:
     return isinstance(stored, dict) and all(
         stored.get(key) == value for key, value in required.items()
     )
 
 
-async def _lost_marker(db: Connection, listing: Listing, marker: str) -> Fault:
+async def _marker_error(db: Connection, listing: Listing, marker: str) -> Fault:
     """Return Cinder's error: 404 for an unknown marker, 400 for one not in this list."""
     if await rows.by_id(db, listing.table, marker) is None:
         return Fault(404, f"The marker {marker[:80]} could not be found.")
     return bad_request(f"The marker {marker[:80]} is not in this list.")
 
 
-def answer(
+def list_response(
     call: ApiRequest,
     name: str,
     result_page: Page,
@@ -241,7 +241,7 @@ def answer(
         body[f"{name}_links"] = [{"rel": "next", "href": f"{list_url}?{urlencode(fields)}"}]
     with_count = call.query.get("with_count")
     counted = counts and with_count is not None and call.microversion >= COUNT_SINCE
-    if counted and truth(with_count or "1", "with_count"):
+    if counted and parse_boolean(with_count or "1", "with_count"):
         body["count"] = result_page.total
     return body
 
@@ -251,7 +251,7 @@ def prefix_of(call: ApiRequest) -> str:
     return "/" + call.base.split("://", 1)[-1].partition("/")[2]
 
 
-def owned(
+def ownership_conditions(
     call: ApiRequest, table: sa.Table, *more: sa.ColumnElement[bool]
 ) -> Sequence[sa.ColumnElement[bool]]:
     """Return conditions that restrict a list to the rows the caller may see.

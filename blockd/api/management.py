@@ -11,10 +11,10 @@ from typing import Any
 
 from blockd.access import caller_project_id
 from blockd.api.listing import parse_query_integer
-from blockd.api.paths import both
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.snapshots import format_snapshot as snapshot_shown
-from blockd.api.volume_view import context_of, full
+from blockd.api.volume_view import format_detail, load_context
 from blockd.operations import manage_existing
 from blockd.service import Service
 from core.api.call import ApiRequest
@@ -22,19 +22,19 @@ from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.schema import ObjectSchema, any_object, nullable, text
 
-SHORT = nullable(text(0, 255))
+SHORT_TEXT = nullable(text(0, 255))
 VOLUME = single_key_body(
     "volume",
     ObjectSchema(
         {
             "name": NAME,
             "description": DESCRIPTION,
-            "volume_type": SHORT,
+            "volume_type": SHORT_TEXT,
             "metadata": nullable(metadata),
             "bootable": flag,
-            "availability_zone": SHORT,
+            "availability_zone": SHORT_TEXT,
             "host": text(1, 255),
-            "cluster": SHORT,
+            "cluster": SHORT_TEXT,
             "ref": any_object,
         },
         ["ref", "host"],
@@ -85,7 +85,7 @@ class Management:
                 Route("GET", path, look_pins, self.snapshots, since=since),
                 Route("GET", f"{path}/detail", look_pins, self.snapshots_detail, since=since),
             ]
-        return both(route_list)
+        return with_project_variants(route_list)
 
     async def take_volume(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged volume in the volume library under management."""
@@ -93,10 +93,10 @@ class Management:
         body = {**call.part("volume")}
         body["name"] = stripped(body.get("name"))
         async with self._database.write() as db:
-            row = await manage_existing.take_volume(db, self._service, call, body)
-            context = await context_of(db, self._service, [row])
+            row = await manage_existing.manage_volume(db, self._service, call, body)
+            context = await load_context(db, self._service, [row])
         # As in Cinder, the response reports the transitional status `creating`.
-        return {"volume": full(call, {**row, "status": "creating"}, context)}
+        return {"volume": format_detail(call, {**row, "status": "creating"}, context)}
 
     async def take_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged snapshot in the volume library under management."""
@@ -104,7 +104,7 @@ class Management:
         body = call.part("snapshot")
         info = await manage_existing.in_library(self._service, body["volume_id"])
         async with self._database.write() as db:
-            row = await manage_existing.take_snapshot(db, self._service, call, body, info)
+            row = await manage_existing.manage_snapshot(db, self._service, call, body, info)
         return {"snapshot": snapshot_shown(call, row)}
 
     def _page(self, call: ApiRequest, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -117,7 +117,7 @@ class Management:
             parse_query_integer(call, "limit", 10**6),
             parse_query_integer(call, "offset", 10**6) or 0,
         )
-        entries = ordered(entries, call.query.get("sort") or "reference:asc")
+        entries = sort_entries(entries, call.query.get("sort") or "reference:asc")
         marker = call.query.get("marker")
         # The marker is the displayed reference of the previous page's last entry.
         if marker is not None:
@@ -131,7 +131,9 @@ class Management:
     async def volumes(self, call: ApiRequest) -> dict[str, Any]:
         """List summaries of the manageable volumes."""
         body = await self.volumes_detail(call)
-        return {"manageable-volumes": [brief(one_of) for one_of in body["manageable-volumes"]]}
+        return {
+            "manageable-volumes": [format_summary(one_of) for one_of in body["manageable-volumes"]]
+        }
 
     async def volumes_detail(self, call: ApiRequest) -> dict[str, Any]:
         """List the manageable volumes in detail."""
@@ -142,7 +144,11 @@ class Management:
     async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
         """List summaries of the manageable snapshots."""
         body = await self.snapshots_detail(call)
-        return {"manageable-snapshots": [brief(one_of) for one_of in body["manageable-snapshots"]]}
+        return {
+            "manageable-snapshots": [
+                format_summary(one_of) for one_of in body["manageable-snapshots"]
+            ]
+        }
 
     async def snapshots_detail(self, call: ApiRequest) -> dict[str, Any]:
         """List the manageable snapshots in detail."""
@@ -152,7 +158,7 @@ class Management:
         return {"manageable-snapshots": self._page(call, entries)}
 
 
-def ordered(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
+def sort_entries(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
     """Sort entries by a `sort` query value such as `size:desc,reference`.
 
     Raises:
@@ -166,6 +172,6 @@ def ordered(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any]]:
     return entries
 
 
-def brief(row: dict[str, Any]) -> dict[str, Any]:
+def format_summary(row: dict[str, Any]) -> dict[str, Any]:
     """Return the summary fields of a manageable volume or snapshot."""
     return {name: row[name] for name in SUMMARY if name in row}

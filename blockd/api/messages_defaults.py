@@ -10,17 +10,17 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.access import allowed, target_project_id
+from blockd.access import get_authorized_row, target_project_id
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
-from blockd.api.listing import Listing, answer, owned, page
-from blockd.api.paths import both, links
+from blockd.api.listing import Listing, list_response, ownership_conditions, page
+from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import single_key_body
 from blockd.db import messages, volume_types, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import OWN, Route
@@ -63,7 +63,7 @@ class Messages:
 
     def routes(self) -> list[Route]:
         top, single = "/messages", "/messages/{message_id}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "message:get_all", self.list, since=(3, 3)),
                 Route("GET", single, "message:get", self.show, since=(3, 3)),
@@ -80,8 +80,8 @@ class Messages:
             "resource_type": row["resource_type"],
             "resource_uuid": row["resource_id"],
             "request_id": row["request_id"],
-            "created_at": instant(row["created_us"]),
-            "guaranteed_until": instant(row["expires_us"]),
+            "created_at": format_time(row["created_us"]),
+            "guaranteed_until": format_time(row["expires_us"]),
             "links": links(call, "messages", row["id"]),
         }
 
@@ -89,22 +89,24 @@ class Messages:
         """List the messages of a project."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            result_page = await page(db, call, MESSAGES, *owned(call, messages.TABLE))
+            result_page = await page(
+                db, call, MESSAGES, *ownership_conditions(call, messages.TABLE)
+            )
         bodies = [self._format_message(call, row) for row in result_page.rows]
-        return answer(call, "messages", result_page, bodies, counts=False)
+        return list_response(call, "messages", result_page, bodies, counts=False)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a message."""
         async with self._database.read() as db:
             name = call.variables["message_id"]
-            row = await allowed(db, call, messages.TABLE, name, "Message")
+            row = await get_authorized_row(db, call, messages.TABLE, name, "Message")
         return {"message": self._format_message(call, row)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a message."""
         async with self._database.write() as db:
             name = call.variables["message_id"]
-            row = await allowed(db, call, messages.TABLE, name, "Message")
+            row = await get_authorized_row(db, call, messages.TABLE, name, "Message")
             await rows.delete(db, messages.TABLE, messages.TABLE.c.id == row["id"])
 
 
@@ -115,7 +117,9 @@ class ResourceFilters:
         del service
 
     def routes(self) -> list[Route]:
-        return both([Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))])
+        return with_project_variants(
+            [Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))]
+        )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the filters of all resource types, or of the type given in `resource`."""
@@ -149,7 +153,7 @@ class DefaultTypes:
     def routes(self) -> list[Route]:
         single = "/default-types/{target_id}"
         since = (3, 62)
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/default-types", f"{RULE}_get_all", self.list, since=since),
                 Route("GET", single, f"{RULE}_get", self.show, since=since),
@@ -186,7 +190,7 @@ class DefaultTypes:
         call.allow()
         target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
-            kind = await volume_types.for_use(db, call, call.part("default_type")["volume_type"])
+            kind = await volume_types.get_usable(db, call, call.part("default_type")["volume_type"])
             await rows.delete(db, table, table.c.project_id == target_id)
             await rows.insert(db, table, {"project_id": target_id, "type_id": kind["id"]})
         return {"default_type": {"project_id": target_id, "volume_type_id": kind["id"]}}
@@ -207,7 +211,7 @@ class VolumeEncryption:
 
     def routes(self) -> list[Route]:
         top, rule = "/volumes/{volume_id}/encryption", "volume_extension:volume_encryption_metadata"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, rule, self.show),
                 Route("GET", f"{top}/{{name}}", rule, self.item),
@@ -221,7 +225,7 @@ class VolumeEncryption:
         """
         async with self._database.read() as db:
             name = call.variables["volume_id"]
-            row = await allowed(db, call, volumes.TABLE, name, "Volume")
+            row = await get_authorized_row(db, call, volumes.TABLE, name, "Volume")
             kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
         if not row["encrypted"]:
             return {"encryption_key_id": None}
@@ -238,6 +242,6 @@ class VolumeEncryption:
         """Show one encryption metadata value as plain text."""
         encryption, name = await self.show(call), call.variables["name"]
         if name not in encryption:
-            raise absent("Encryption item", name[:80])
+            raise resource_not_found("Encryption item", name[:80])
         text_type = (("Content-Type", "text/plain; charset=UTF-8"),)
         return ApiResponse(str(encryption[name] or "").encode(), 200, text_type)

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from blockd.access import allowed
-from blockd.api.paths import both
+from blockd.access import get_authorized_row
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import metadata, single_key_body
 from blockd.db import snapshots, volumes
 from blockd.service import Service
@@ -21,7 +21,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-MANY = single_key_body("metadata", metadata)
+METADATA_BODY = single_key_body("metadata", metadata)
 SINGLE = single_key_body("meta", metadata)
 
 
@@ -69,11 +69,11 @@ class Metadata:
         kind = self._kind
         top = f"/{kind.plural}/{{owner_id}}/metadata"
         single = f"{top}/{{key}}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, kind.get, self.list),
-                Route("POST", top, kind.create, self.add, 200, MANY),
-                Route("PUT", top, kind.update, self.replace, 200, MANY),
+                Route("POST", top, kind.create, self.add, 200, METADATA_BODY),
+                Route("PUT", top, kind.update, self.replace, 200, METADATA_BODY),
                 Route("GET", single, kind.get, self.show),
                 Route("PUT", single, kind.update, self.set, 200, SINGLE),
                 Route("DELETE", single, kind.delete, self.remove, 200),
@@ -82,7 +82,7 @@ class Metadata:
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         owner_id = call.variables["owner_id"]
-        return await allowed(db, call, self._kind.table, owner_id, self._kind.what)
+        return await get_authorized_row(db, call, self._kind.table, owner_id, self._kind.what)
 
     async def _write(self, db: Connection, row: Row, new: dict[str, str]) -> None:
         metadata(new, "metadata")

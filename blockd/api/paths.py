@@ -14,17 +14,17 @@ from core.api.fault import bad_request
 from core.api.route import Handler, Route
 
 
-def both(routes: Iterable[Route]) -> list[Route]:
+def with_project_variants(routes: Iterable[Route]) -> list[Route]:
     """Mount each route under both `/v3` and `/v3/{project_id}`."""
     mounted = []
     for route in routes:
-        handler = within_project(route.handler)
+        handler = with_project_check(route.handler)
         mounted.append(route._replace(path=f"/v3{route.path}", handler=handler))
         mounted.append(route._replace(path=f"/v3/{{project_id}}{route.path}", handler=handler))
     return mounted
 
 
-def within_project(handler: Handler) -> Handler:
+def with_project_check(handler: Handler) -> Handler:
     """Wrap a handler to reject a path whose project differs from the token's."""
 
     @wraps(handler)

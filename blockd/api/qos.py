@@ -7,12 +7,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, answer, page
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both, links
+from blockd.api.listing import Listing, list_response, page
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import FULL_NAME, single_key_body, specs
 from blockd.db import volume_types
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
@@ -64,7 +64,7 @@ class QosSpecs:
 
     def routes(self) -> list[Route]:
         top, single = "/qos-specs", "/qos-specs/{qos_id}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{RULE}:get_all", self.list),
                 Route("POST", top, f"{RULE}:create", self.create, 200, CREATE),
@@ -92,7 +92,7 @@ class QosSpecs:
         name = call.variables["qos_id"]
         row = await rows.by_id(db, TABLE, name)
         if row is None:
-            raise absent("QoS specs", name[:80])
+            raise resource_not_found("QoS specs", name[:80])
         return row
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -100,7 +100,7 @@ class QosSpecs:
         call.allow()
         async with self._database.read() as db:
             result_page = await page(db, call, LISTING)
-        return answer(
+        return list_response(
             call, "qos_specs", result_page, map(format_qos_specs, result_page.rows), counts=False
         )
 
@@ -191,7 +191,7 @@ class QosSpecs:
             raise bad_request("Volume Type id must not be None.")
         row = await rows.by_id(db, TYPES, name)
         if row is None:
-            raise absent("Volume type", name[:80])
+            raise resource_not_found("Volume type", name[:80])
         return row
 
     async def associate(self, call: ApiRequest) -> ApiResponse:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import target_project_id
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import number, single_key_body
 from blockd.db import quotas
 from blockd.service import Service
@@ -59,7 +59,7 @@ class QuotaSets:
 
     def routes(self) -> list[Route]:
         single, rule = "/os-quota-sets/{target_id}", "volume_extension:quotas"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", single, f"{rule}:show", self.show),
                 Route("GET", f"{single}/defaults", f"{rule}:show", self.defaults),
@@ -77,8 +77,8 @@ class QuotaSets:
         target_id = self._target(call)
         usage = asked(call.query.get("usage") or "false", "usage")
         async with self._database.read() as db:
-            limits = await quotas.limits_of(db, target_id)
-            used = await quotas.used_by(db, target_id) if usage else {}
+            limits = await quotas.get_limits(db, target_id)
+            used = await quotas.get_usage(db, target_id) if usage else {}
         quota_body: dict[str, Any] = dict(limits)
         if usage:
             quota_body = {
@@ -99,13 +99,13 @@ class QuotaSets:
         target_id = self._target(call)
         table = quotas.LIMITS
         async with self._database.write() as db:
-            current_limits = await quotas.limits_of(db, target_id)
+            current_limits = await quotas.get_limits(db, target_id)
             for name, limit in parse_limits(call.part("quota_set"), current_limits).items():
                 same = (table.c.project_id == target_id, table.c.resource == name)
                 await rows.delete(db, table, *same)
                 row = {"project_id": target_id, "resource": name, "hard_limit": limit}
                 await rows.insert(db, table, row)
-            limits = await quotas.limits_of(db, target_id)
+            limits = await quotas.get_limits(db, target_id)
         return {"quota_set": limits}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -123,7 +123,7 @@ class QuotaClasses:
 
     def routes(self) -> list[Route]:
         single, rule = "/os-quota-class-sets/{class_name}", "volume_extension:quota_classes"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", single, f"{rule}:get", self.show),
                 Route("PUT", single, f"{rule}:update", self.update, 200, CLASS_SET),
@@ -165,7 +165,9 @@ class Limits:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        return both([Route("GET", "/limits", "limits_extension:used_limits", self.show)])
+        return with_project_variants(
+            [Route("GET", "/limits", "limits_extension:used_limits", self.show)]
+        )
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits and usage of the caller's project.
@@ -183,7 +185,7 @@ class Limits:
 
     async def _absolute(self, db: Connection, project_id: str) -> dict[str, int]:
         figures = {
-            "limit": await quotas.limits_of(db, project_id),
-            "used": await quotas.used_by(db, project_id),
+            "limit": await quotas.get_limits(db, project_id),
+            "used": await quotas.get_usage(db, project_id),
         }
         return {name: figures[kind][resource] for name, (kind, resource) in ABSOLUTE.items()}

@@ -107,6 +107,6 @@ def single_key_body(name: str, inner: Check) -> ObjectSchema:
 CONNECTOR = ObjectSchema({"host": nullable(text(0, 255)), "mountpoint": nullable(text(0, 255))})
 
 
-def nothing(value: Any, where: str) -> None:
+def ignored_body(value: Any, where: str) -> None:
     """Accept any body for an action without arguments, usually null or `{}`."""
     any_value(value, where)

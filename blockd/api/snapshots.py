@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, caller_project_id, row_of
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.paths import both
+from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import (
     DESCRIPTION,
     NAME,
     as_bool,
     flag,
+    ignored_body,
     metadata,
-    nothing,
     single_key_body,
     stripped,
 )
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
-from blockd.times import instant, instant_or_none
+from blockd.times import format_optional_time, format_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
@@ -86,8 +86,8 @@ def format_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
         "status": row["status"],
         "size": row["size"],
         "metadata": row["metadata"],
-        "created_at": instant(row["created_us"]),
-        "updated_at": instant_or_none(row["updated_us"]),
+        "created_at": format_time(row["created_us"]),
+        "updated_at": format_optional_time(row["updated_us"]),
     }
     if call.microversion >= (3, 14):
         body["group_snapshot_id"] = row["group_snapshot_id"]
@@ -98,10 +98,10 @@ def format_snapshot(call: ApiRequest, row: Row) -> dict[str, Any]:
     return body
 
 
-def extended(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_extended(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a snapshot with the extended attributes of detailed lists and GET."""
     body = format_snapshot(call, row)
-    if call.is_allowed("volume_extension:extended_snapshot_attributes", of=about(row)):
+    if call.is_allowed("volume_extension:extended_snapshot_attributes", of=policy_target(row)):
         body["os-extended-snapshot-attributes:progress"] = row["progress"]
         body["os-extended-snapshot-attributes:project_id"] = row["project_id"]
     return body
@@ -121,7 +121,9 @@ class Snapshots:
         unmanage = "snapshot_extension:snapshot_unmanage"
         actions = [
             Action("os-reset_status", f"{admin}:reset_status", self.reset, 202, STATUS),
-            Action("os-force_delete", f"{admin}:force_delete", self.force_delete, 202, nothing),
+            Action(
+                "os-force_delete", f"{admin}:force_delete", self.force_delete, 202, ignored_body
+            ),
             Action(
                 "os-update_snapshot_status",
                 update,
@@ -129,9 +131,9 @@ class Snapshots:
                 202,
                 ObjectSchema({"status": text(1, 255), "progress": any_value}, ["status"]),
             ),
-            Action("os-unmanage", unmanage, self.unmanage, 202, nothing),
+            Action("os-unmanage", unmanage, self.unmanage, 202, ignored_body),
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "volume:get_all_snapshots", self.list),
                 Route("GET", f"{top}/detail", "volume:get_all_snapshots", self.detail),
@@ -144,7 +146,9 @@ class Snapshots:
         )
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, snapshots.TABLE, call.variables["snapshot_id"], "Snapshot")
+        return await get_authorized_row(
+            db, call, snapshots.TABLE, call.variables["snapshot_id"], "Snapshot"
+        )
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
@@ -152,13 +156,13 @@ class Snapshots:
         if call.microversion >= (3, 65):
             more = {"consumes_quota": "consumes_quota"}
             listing = listing._replace(filters={**FILTERS, **more})
-        return await page(db, call, listing, *owned(call, snapshots.TABLE))
+        return await page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List snapshots without the extended attributes."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(
+        return list_response(
             call, "snapshots", result_page, [format_snapshot(call, row) for row in result_page.rows]
         )
 
@@ -166,8 +170,8 @@ class Snapshots:
         """List snapshots in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(
-            call, "snapshots", result_page, [extended(call, row) for row in result_page.rows]
+        return list_response(
+            call, "snapshots", result_page, [format_extended(call, row) for row in result_page.rows]
         )
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -182,8 +186,10 @@ class Snapshots:
                 )
             force = True
         async with self._database.write() as db:
-            volume = await row_of(db, call, volumes.TABLE, body["volume_id"] or "None", "Volume")
-            call.allow(of=about(volume))
+            volume = await get_visible_row(
+                db, call, volumes.TABLE, body["volume_id"] or "None", "Volume"
+            )
+            call.allow(of=policy_target(volume))
             if not force and volume["status"] == "in-use":
                 raise bad_request(f"Volume {volume['id']} is in-use: use force to snapshot it.")
             row = await snapshots.create(db, self._service, call, volume, body)
@@ -193,7 +199,9 @@ class Snapshots:
         """Show a snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-        return {"snapshot": {**extended(call, row), **references.engine_attributes(call, row)}}
+        return {
+            "snapshot": {**format_extended(call, row), **references.engine_attributes(call, row)}
+        }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update the name or description of a snapshot."""
@@ -230,7 +238,7 @@ class Snapshots:
         async with self._database.write() as db:
             row = await self._row(db, call)
             if status != "deleting":
-                await job_queue.forget(db, row["id"], "snapshot.delete")
+                await job_queue.cancel_queued(db, row["id"], "snapshot.delete")
             await snapshots.change(db, self._service, row["id"], status=status)
 
     async def report(self, call: ApiRequest) -> None:

@@ -12,16 +12,16 @@ import hmac
 from collections.abc import Sequence
 from typing import Any
 
-from blockd.access import allowed, caller_project_id
-from blockd.api.listing import Listing, Page, answer, owned, page
-from blockd.api.paths import both, links
+from blockd.access import caller_project_id, get_authorized_row
+from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import quotas, references, snapshots, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from blockd.tables import transfer
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
@@ -53,7 +53,7 @@ def digest(salt: str, key: str) -> str:
     return hashlib.sha256(f"{salt}/{key}".encode()).hexdigest()
 
 
-def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """Format the transfer summary used in lists and in the accept response."""
     return {
         "id": row["id"],
@@ -65,7 +65,7 @@ def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
 
 def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """Format a transfer in detail."""
-    body = {**brief(call, row, path), "created_at": instant(row["created_us"])}
+    body = {**format_summary(call, row, path), "created_at": format_time(row["created_us"])}
     if path == NEW and call.microversion >= (3, 55):
         body["no_snapshots"] = row["no_snapshots"]
     if call.microversion >= (3, 57):
@@ -102,7 +102,7 @@ class Transfers:
         since = (3, 55) if self._path == NEW else (3, 0)
         body = CREATE_NEW if self._path == NEW else CREATE_OLD
         accept = "volume:accept_transfer"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "volume:get_all_transfers", self.list, since=since),
                 Route("GET", f"{top}/detail", "volume:get_all_transfers", self.detail, since=since),
@@ -115,25 +115,25 @@ class Transfers:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        where = owned(call, TABLE, TABLE.c.accepted.is_(False))
+        where = ownership_conditions(call, TABLE, TABLE.c.accepted.is_(False))
         return await page(db, call, LISTING, *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the pending transfers of a project."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(
+        return list_response(
             call,
             "transfers",
             result_page,
-            [brief(call, row, self._path) for row in result_page.rows],
+            [format_summary(call, row, self._path) for row in result_page.rows],
         )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List the pending transfers in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(
+        return list_response(
             call,
             "transfers",
             result_page,
@@ -143,7 +143,9 @@ class Transfers:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a transfer."""
         async with self._database.read() as db:
-            row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
+            row = await get_authorized_row(
+                db, call, TABLE, call.variables["transfer_id"], "Transfer"
+            )
         return {"transfer": format_transfer(call, row, self._path)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -152,18 +154,18 @@ class Transfers:
         key = self._service.env.random_bytes(KEY_BYTES).hex()
         salt = self._service.env.random_bytes(8).hex()
         async with self._database.write() as db:
-            volume = await allowed(db, call, volumes.TABLE, body["volume_id"], "Volume")
+            volume = await get_authorized_row(db, call, volumes.TABLE, body["volume_id"], "Volume")
             if volume["encrypted"] and call.microversion < (3, 70):
                 raise bad_request(
                     "Transferring encrypted volumes requires microversion 3.70 or later."
                 )
             if volume["group_id"] is not None:
                 raise bad_request("A volume in a group cannot be transferred.")
-            if await volumes.attachments_of(db, volume["id"]):
+            if await volumes.get_attachments(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
-            await references.check_free_to_leave(db, volume)
+            await references.check_can_leave_project(db, volume)
             alone = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
-            pins = await volumes.snapshots_of(db, volume["id"])
+            pins = await volumes.get_snapshots(db, volume["id"])
             check_not_in_group_snapshot(pins)
             for pin in pins:
                 if not alone and pin["status"] != "available":
@@ -187,7 +189,9 @@ class Transfers:
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Cancel a transfer."""
         async with self._database.write() as db:
-            row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
+            row = await get_authorized_row(
+                db, call, TABLE, call.variables["transfer_id"], "Transfer"
+            )
             if not row["accepted"]:
                 await volumes.move(db, self._service, row["volume_id"], VolumeEvent.OFFER_OVER)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
@@ -202,22 +206,22 @@ class Transfers:
         async with self._database.write() as db:
             row = await rows.by_id(db, TABLE, name)
             if row is None or row["accepted"]:
-                raise absent("Transfer", name[:80])
+                raise resource_not_found("Transfer", name[:80])
             if not hmac.compare_digest(digest(row["salt"], key), row["key_digest"]):
                 raise bad_request(f"Attempt to transfer {row['id']} with invalid auth key.")
             volume = await volumes.get(db, row["volume_id"])
             await self._hand_over(db, call, volume, row)
             changes = {"accepted": True, "destination_project_id": project_id}
             await rows.update(db, TABLE, row["id"], changes)
-        return {"transfer": brief(call, row, self._path)}
+        return {"transfer": format_summary(call, row, self._path)}
 
     async def _hand_over(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
         project_id, user_id = caller_project_id(call), call.identity.user_id
-        pins = await volumes.snapshots_of(db, volume["id"])
+        pins = await volumes.get_snapshots(db, volume["id"])
         check_not_in_group_snapshot(pins)
         if row["no_snapshots"] and pins:
             raise bad_request("The volume has snapshots, which are not included in the transfer.")
-        await references.check_free_to_leave(db, volume)
+        await references.check_can_leave_project(db, volume)
         type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
         size = volume["size"] + sum(pin["size"] for pin in pins)
         quota_deltas = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about, allowed, row_of
+from blockd.access import get_authorized_row, get_visible_row, policy_target
 from blockd.api.attach_actions import AttachActions
 from blockd.api.image_metadata import ImageMetadata
-from blockd.api.paths import both
-from blockd.api.schemas import as_bool, flag, integer, nothing, single_key_body, uuid
+from blockd.api.paths import with_project_variants
+from blockd.api.schemas import as_bool, flag, ignored_body, integer, single_key_body, uuid
 from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
 from blockd.operations import (
     create_volume,
@@ -80,7 +80,9 @@ class VolumeActions:
             *AttachActions(self._service).actions(),
             *ImageMetadata(self._service).actions(),
         ]
-        return both([Actions("POST", "/volumes/{volume_id}/action", all_actions).route])
+        return with_project_variants(
+            [Actions("POST", "/volumes/{volume_id}/action", all_actions).route]
+        )
 
     def _own(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
@@ -102,15 +104,19 @@ class VolumeActions:
             ),
             Action("os-volume_upload_image", upload, self.upload, 202, UPLOAD),
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, RESET),
-            Action("os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, nothing),
-            Action("os-unmanage", "volume_extension:volume_unmanage", self.unmanage, 202, nothing),
-            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate, 202, nothing),
+            Action(
+                "os-force_delete", f"{ADMIN}:force_delete", self.force_delete, 202, ignored_body
+            ),
+            Action(
+                "os-unmanage", "volume_extension:volume_unmanage", self.unmanage, 202, ignored_body
+            ),
+            Action("os-migrate_volume", f"{ADMIN}:migrate_volume", self.migrate, 202, ignored_body),
             Action(
                 "os-migrate_volume_completion",
                 f"{ADMIN}:migrate_volume_completion",
                 self.migrate,
                 202,
-                nothing,
+                ignored_body,
             ),
             Action(
                 "os-extend_volume_completion",
@@ -123,7 +129,9 @@ class VolumeActions:
         ]
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
+        return await get_authorized_row(
+            db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+        )
 
     async def extend(self, call: ApiRequest) -> None:
         """Extend a volume. From microversion 3.42, the volume may be attached."""
@@ -133,7 +141,7 @@ class VolumeActions:
             attached = call.microversion >= (3, 42)
             volumes.check_status(row, "available", *(["in-use"] if attached else []))
             if row["status"] == "in-use":
-                call.allow("volume:extend_attached_volume", of=about(row))
+                call.allow("volume:extend_attached_volume", of=policy_target(row))
             if size <= row["size"]:
                 raise bad_request(
                     "New size for extend must be greater than current size. (current: "
@@ -147,7 +155,7 @@ class VolumeActions:
                 db, project_id, quota_deltas, type_names.get(row["volume_type_id"], "")
             )
             await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-            wait_s = await references.patience_s(db, row["engine_id"])
+            wait_s = await references.change_deadline_s(db, row["engine_id"])
             job = "volume.extend"
             await job_queue.add(
                 db, self._service, call, job, row["id"], deadline_s=wait_s, size=size
@@ -173,10 +181,10 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "in-use")
-            kind = await volume_types.for_use(db, call, body["new_type"])
+            kind = await volume_types.get_usable(db, call, body["new_type"])
             if kind["id"] == row["volume_type_id"]:
                 raise bad_request(f"The volume already has type {kind['name']}.")
-            unmet = volume_types.unmet(kind)
+            unmet = volume_types.unmet_requirement(kind)
             if unmet is not None:
                 raise bad_request(f"No backend matches the volume type: {unmet}.")
             if (kind["encryption"] is not None) != row["encrypted"]:
@@ -192,7 +200,7 @@ class VolumeActions:
                     "Retype between types with different storage settings is not possible: "
                     "copy the volume."
                 )
-            shareable = volume_types.shareable(kind)
+            shareable = volume_types.allows_multiattach(kind)
             if row["status"] == "in-use" and shareable != row["multiattach"]:
                 raise bad_request(
                     "The multiattach setting of an attached volume cannot be changed."
@@ -218,7 +226,7 @@ class VolumeActions:
                 call,
                 "volume.revert",
                 row["id"],
-                deadline_s=await references.patience_s(db, row["engine_id"]),
+                deadline_s=await references.change_deadline_s(db, row["engine_id"]),
                 snapshot_id=newest["id"],
                 engine_snapshot_id=newest["engine_snapshot_id"],
                 owner=owner,
@@ -232,7 +240,7 @@ class VolumeActions:
         """
         snapshot_id = call.body["revert"]["snapshot_id"]
         row = await self._row(db, call)
-        snapshot_rows = await volumes.snapshots_of(db, row["id"])
+        snapshot_rows = await volumes.get_snapshots(db, row["id"])
         newest = snapshot_rows[-1] if snapshot_rows else None
         if newest is None or newest["id"] != snapshot_id:
             raise bad_request(
@@ -254,7 +262,7 @@ class VolumeActions:
             row = await self._row(db, call)
             reserved = as_bool(body.get("reimage_reserved", False))
             if reserved:
-                call.allow("volume:reimage_reserved", of=about(row))
+                call.allow("volume:reimage_reserved", of=policy_target(row))
             await reimage.begin(db, self._service, call, row, body["image_id"], reserved=reserved)
 
     async def set_bootable(self, call: ApiRequest) -> None:
@@ -293,7 +301,7 @@ class VolumeActions:
         detached = body.get("attach_status") == "detached"
         async with self._database.read() as db:
             row = await self._row(db, call)
-            attachment_rows = await volumes.attachments_of(db, row["id"]) if detached else []
+            attachment_rows = await volumes.get_attachments(db, row["id"]) if detached else []
             await attachments.check_no_server(db, self._service, call, *attachment_rows)
         # Close each export, so that no client writes through a deleted attachment.
         for one_of in attachment_rows:
@@ -302,15 +310,17 @@ class VolumeActions:
             for one_of in attachment_rows:
                 await attachments.remove(db, self._service, one_of)
             if changes.get("status", "deleting") != "deleting":
-                await job_queue.forget(db, row["id"], "volume.delete")
+                await job_queue.cancel_queued(db, row["id"], "volume.delete")
                 await job_queue.check_idle(db, row["group_id"] or "", "group.delete")
             await volumes.change(db, self._service, row["id"], **changes)
 
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete a volume regardless of its status."""
         async with self._database.write() as db:
-            row = await row_of(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
-            call.allow(of=about(row))
+            row = await get_visible_row(
+                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+            )
+            call.allow(of=policy_target(row))
             await delete_volume.begin(db, self._service, call, row, force=True)
 
     async def unmanage(self, call: ApiRequest) -> None:

@@ -8,12 +8,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, Page, answer, page
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
+from blockd.api.listing import Listing, Page, list_response, page
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, LONG_TEXT, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import volume_types
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse
@@ -101,7 +101,7 @@ class VolumeTypes:
             ),
             Action("removeProjectAccess", f"{access}:removeProjectAccess", self.take, 202, PROJECT),
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}_get_all", self.list),
                 Route("POST", top, f"{rule}_create", self.create, 200, CREATE),
@@ -141,7 +141,7 @@ class VolumeTypes:
             for row in result_page.rows
             if all(row["extra_specs"].get(key) == value for key, value in required_specs.items())
         ]
-        return answer(
+        return list_response(
             call,
             "volume_types",
             Page(matches, result_page.total, result_page.more),
@@ -245,7 +245,7 @@ class VolumeTypes:
         async with self._database.read() as db:
             row = await self._get(db, call)
             if row["is_public"]:
-                raise absent("Access list of the public volume type", row["id"])
+                raise resource_not_found("Access list of the public volume type", row["id"])
             access_rows = await rows.fetch_all(
                 db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"])
             )

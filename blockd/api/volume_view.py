@@ -9,11 +9,11 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from blockd.access import about
+from blockd.access import policy_target
 from blockd.api.paths import links
 from blockd.db import quotas, volumes
 from blockd.service import Service
-from blockd.times import instant, instant_or_none
+from blockd.times import format_optional_time, format_time
 from core.api.call import ApiRequest
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -27,15 +27,15 @@ class Context(NamedTuple):
     attachments: dict[str, list[Row]]
 
 
-async def context_of(db: Connection, service: Service, volume_rows: Sequence[Row]) -> Context:
+async def load_context(db: Connection, service: Service, volume_rows: Sequence[Row]) -> Context:
     """Load the type names and attachments needed to format the given volumes."""
     by_volume: dict[str, list[Row]] = defaultdict(list)
-    for row in await volumes.attachments_of(db, *(row["id"] for row in volume_rows)):
+    for row in await volumes.get_attachments(db, *(row["id"] for row in volume_rows)):
         by_volume[row["volume_id"]].append(row)
     return Context(service, await quotas.type_names(db), by_volume)
 
 
-def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
+def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Format a volume summary for a list."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "volumes", row["id"])}
 
@@ -60,11 +60,11 @@ def format_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
         "server_id": row["instance_id"],
         "host_name": row["host"] if call.is_allowed("context_is_admin") else None,
         "device": row["mountpoint"],
-        "attached_at": instant_or_none(row["attached_us"]),
+        "attached_at": format_optional_time(row["attached_us"]),
     }
 
 
-def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def format_detail(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """Format a volume in detail, as POST and PUT responses return it."""
     admin = call.is_allowed("context_is_admin")
     attached = [
@@ -77,8 +77,8 @@ def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
         "status": row["status"],
         "size": row["size"],
         "availability_zone": row["availability_zone"],
-        "created_at": instant(row["created_us"]),
-        "updated_at": instant_or_none(row["updated_us"]),
+        "created_at": format_time(row["created_us"]),
+        "updated_at": format_optional_time(row["updated_us"]),
         "name": row["name"],
         "description": row["description"],
         "volume_type": context.type_names.get(row["volume_type_id"]),
@@ -95,11 +95,11 @@ def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
         "attachments": [format_attachment(call, attachment_row) for attachment_row in attached],
         "migration_status": row["migration_status"] if admin else None,
     }
-    body.update(_by_version(call, row, admin=admin))
+    body.update(_microversion_fields(call, row, admin=admin))
     return body
 
 
-def _by_version(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
+def _microversion_fields(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
     version = call.microversion
     fields: dict[str, Any] = {}
     if version >= (3, 13):
@@ -120,12 +120,12 @@ def _by_version(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
     return fields
 
 
-def extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def format_extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """Format a volume with the extended attributes that GET responses include."""
-    body = full(call, row, context)
+    body = format_detail(call, row, context)
     if row["image_metadata"]:
         body["volume_image_metadata"] = row["image_metadata"]
-    target = about(row)
+    target = policy_target(row)
     if call.is_allowed("volume_extension:volume_host_attribute", of=target):
         body["os-vol-host-attr:host"] = context.service.pool if row["placed"] else None
     if call.is_allowed("volume_extension:volume_tenant_attribute", of=target):

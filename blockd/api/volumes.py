@@ -7,16 +7,16 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.access import about, allowed, caller_project_id
-from blockd.api.listing import Listing, Page, answer, conditions, owned, page
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
+from blockd.access import caller_project_id, get_authorized_row, policy_target
+from blockd.api.listing import Listing, Page, conditions, list_response, ownership_conditions, page
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
-from blockd.api.volume_view import brief, context_of, extended, full
+from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
 from blockd.db import groups, references, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.service import Service
-from blockd.times import parsed
+from blockd.times import parse_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
@@ -78,7 +78,7 @@ SORTS = {
 }
 LISTING = Listing(volumes.TABLE, FILTERS, SORTS)
 OPERATORS = {"gt": op.gt, "gte": op.ge, "lt": op.lt, "lte": op.le, "eq": op.eq, "neq": op.ne}
-COMPARED = {"created_at": "created_us", "updated_at": "updated_us"}
+TIME_COLUMNS = {"created_at": "created_us", "updated_at": "updated_us"}
 
 
 def listing_for(call: ApiRequest) -> Listing:
@@ -102,14 +102,14 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         Fault: 400 if an operator or time is invalid.
     """
     clauses: list[sa.ColumnElement[bool]] = []
-    for field, name in COMPARED.items():
+    for field, name in TIME_COLUMNS.items():
         raw = call.query.get(field)
         if raw is None or call.microversion < (3, 60):
             continue
         column = volumes.TABLE.c[name]
         for part in raw.split(","):
             operator, _, moment = part.partition(":")
-            us = parsed(moment)
+            us = parse_time(moment)
             if us is None or operator not in OPERATORS:
                 raise bad_request(f"Invalid value for {field}: '{part[:80]}'")
             clauses.append(OPERATORS[operator](column, us))
@@ -125,7 +125,7 @@ class Volumes:
 
     def routes(self) -> list[Route]:
         top, single = "/volumes", "/volumes/{volume_id}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, "volume:get_all", self.list),
                 Route("GET", f"{top}/detail", "volume:get_all", self.detail),
@@ -139,29 +139,34 @@ class Volumes:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        where = owned(call, volumes.TABLE, *time_conditions(call))
+        where = ownership_conditions(call, volumes.TABLE, *time_conditions(call))
         return await page(db, call, listing_for(call), *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List volumes with their names and links."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-        return answer(call, "volumes", result_page, [brief(call, row) for row in result_page.rows])
+        return list_response(
+            call, "volumes", result_page, [format_summary(call, row) for row in result_page.rows]
+        )
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List volumes in detail."""
         async with self._database.read() as db:
             result_page = await self._page(db, call)
-            context = await context_of(db, self._service, result_page.rows)
-        return answer(
-            call, "volumes", result_page, [extended(call, row, context) for row in result_page.rows]
+            context = await load_context(db, self._service, result_page.rows)
+        return list_response(
+            call,
+            "volumes",
+            result_page,
+            [format_extended(call, row, context) for row in result_page.rows],
         )
 
     async def summary(self, call: ApiRequest) -> dict[str, Any]:
         """Return the count and total size of the matching volumes."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
-        where = owned(call, table, *conditions(call, listing_for(call)))
+        where = ownership_conditions(call, table, *conditions(call, listing_for(call)))
         async with self._database.read() as db:
             volume_rows = await rows.fetch_all(
                 db, sa.select(table.c.size, table.c.metadata).where(*where)
@@ -200,14 +205,14 @@ class Volumes:
         async with self._database.write() as db:
             group_id = await self._group(db, call, body)
             row = await create_volume.begin(db, self._service, call, body, group_id=group_id)
-            context = await context_of(db, self._service, [row])
-        return {"volume": full(call, row, context)}
+            context = await load_context(db, self._service, [row])
+        return {"volume": format_detail(call, row, context)}
 
     async def _group(self, db: Connection, call: ApiRequest, body: Row) -> str | None:
         """Return the ID of the group that a new volume joins, or None."""
         if not body.get("group_id") or call.microversion < (3, 13):
             return None
-        row = await allowed(db, call, groups.TABLE, body["group_id"], "Group")
+        row = await get_authorized_row(db, call, groups.TABLE, body["group_id"], "Group")
         type_reference = body.get("volume_type")
         if not type_reference:
             raise bad_request("volume_type must be provided when creating a volume in a group.")
@@ -219,10 +224,15 @@ class Volumes:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a volume."""
         async with self._database.read() as db:
-            row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
-            context = await context_of(db, self._service, [row])
+            row = await get_authorized_row(
+                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+            )
+            context = await load_context(db, self._service, [row])
         return {
-            "volume": {**extended(call, row, context), **references.engine_attributes(call, row)}
+            "volume": {
+                **format_extended(call, row, context),
+                **references.engine_attributes(call, row),
+            }
         }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
@@ -238,19 +248,23 @@ class Volumes:
         if body.get("metadata") is not None:
             changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
-            row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
+            row = await get_authorized_row(
+                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+            )
             await volumes.change(db, self._service, row["id"], **changes)
             row = await volumes.get(db, row["id"])
-            context = await context_of(db, self._service, [row])
-        return {"volume": full(call, row, context)}
+            context = await load_context(db, self._service, [row])
+        return {"volume": format_detail(call, row, context)}
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a volume."""
         cascade = asked(call.query.get("cascade") or "false", "cascade")
         force = call.microversion >= (3, 23) and asked(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
-            row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
+            row = await get_authorized_row(
+                db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
+            )
             if force:
-                call.allow("volume:force_delete", of=about(row))
+                call.allow("volume:force_delete", of=policy_target(row))
             await delete_volume.begin(db, self._service, call, row, cascade=cascade, force=force)
         return ApiResponse(None, 202)

@@ -24,7 +24,7 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
     length: int
 
 
-class About(msgspec.Struct, frozen=True):
+class VolumeAttributes(msgspec.Struct, frozen=True):
     """Volume attributes that are saved with a backup and applied on restore."""
 
     bootable: bool = False
@@ -39,7 +39,7 @@ class Manifest(msgspec.Struct, frozen=True):
     volume_id: str
     size: int
     chunks: dict[int, Chunk]
-    about: About = About()
+    about: VolumeAttributes = VolumeAttributes()
     chunk_bytes: int = CHUNK_BYTES
     format: int = FORMAT
 

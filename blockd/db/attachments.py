@@ -12,10 +12,10 @@ from typing import Any
 
 from blockd.contract import ExportInfo, Limits
 from blockd.db import job_queue, volume_types, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.operations import export_placement
 from blockd.service import Service
-from blockd.states import RESTING, AttachmentEvent, VolumeEvent
+from blockd.states import IDLE_STATUSES, AttachmentEvent, VolumeEvent
 from blockd.tables import attachment
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
@@ -29,10 +29,10 @@ TABLE = attachment.attachment
 # Seconds that a client may take between announcing an attachment and completing it.
 ATTACH_S = 3600
 # Volume statuses in which the contents are not being replaced.
-CONNECTABLE = frozenset({*RESTING, "extending", "error_extending", "uploading", "backing-up"})
+CONNECTABLE = frozenset({*IDLE_STATUSES, "extending", "error_extending", "uploading", "backing-up"})
 
 
-async def leave(db: Connection, attachment_ids: Sequence[str]) -> None:
+async def expire_pending(db: Connection, attachment_ids: Sequence[str]) -> None:
     """Mark the given attachments as expired if they are still pending."""
     event = AttachmentEvent.EXPIRED.value
     coming = TABLE.c.id.in_(attachment_ids), TABLE.c.status.in_(event.sources)
@@ -59,7 +59,7 @@ async def get(db: Connection, attachment_id: str) -> Row:
     """Return an attachment row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, attachment_id)
     if row is None:
-        raise absent("Volume attachment", attachment_id[:80])
+        raise resource_not_found("Volume attachment", attachment_id[:80])
     return row
 
 
@@ -99,10 +99,10 @@ async def reserve(
     Raises:
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
-    shared = volume["multiattach"] and volume["status"] in RESTING
+    shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
     free = ("available", "creating") if unmade else ("available",)
     status_allowed = volume["status"] in free or service.env.mutant_enabled("status-not-asked")
-    if not shared and (not status_allowed or await volumes.attachments_of(db, volume["id"])):
+    if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "
             f"status is {volume['status']}."
@@ -129,8 +129,8 @@ async def abandon_attachment(service: Service, row: Row) -> None:
         await export_placement.close_export(service, row)
     except Unavailable:
         async with service.database.write() as db:
-            await leave(db, [row["id"]])
-            await job_queue.hurry(db, service, row["id"], "attachment.expire")
+            await expire_pending(db, [row["id"]])
+            await job_queue.run_now(db, service, row["id"], "attachment.expire")
         return
     async with service.database.write() as db:
         await remove(db, service, row)
@@ -149,10 +149,10 @@ async def replace(db: Connection, service: Service, row: Row) -> Row:
     return fresh
 
 
-async def limits_of(db: Connection, volume: Row) -> Limits:
+async def get_limits(db: Connection, volume: Row) -> Limits:
     """Return the I/O limits from the QoS specs of a volume's type."""
     kind = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
-    return Limits() if kind is None else await volume_types.limits_of(db, kind, volume["size"])
+    return Limits() if kind is None else await volume_types.get_limits(db, kind, volume["size"])
 
 
 async def connect(
@@ -171,7 +171,7 @@ async def connect(
         raise Unavailable("NotYet", f"volume {volume['id']} is {volume['status']}: try again")
     read_only = row["mode"] == "ro" or bool(volume["read_only"])
     async with service.database.read() as db:
-        limits = await limits_of(db, volume)
+        limits = await get_limits(db, volume)
     host = str(connector.get("host") or "")
     opening = export_placement.open_export(
         service, volume, row, host, read_only=read_only, limits=limits
@@ -217,7 +217,7 @@ def info_of(connection: Row | None) -> Row:
     return {"driver_volume_type": connection["driver_volume_type"], **connection["data"]}
 
 
-async def connected(
+async def record_connection(
     db: Connection, service: Service, row: Row, connector: dict[str, Any], export: Row
 ) -> None:
     """Record the connection that `connect` opened, before it is sent to the host.
@@ -230,7 +230,7 @@ async def connected(
     volume = await volumes.get(db, row["volume_id"])
     if volume["status"] not in CONNECTABLE or volume["engine_id"] != export["engine_id"]:
         raise Unavailable("Changed", "the volume's contents are being replaced: try again")
-    others = await volumes.attachments_of(db, row["volume_id"])
+    others = await volumes.get_attachments(db, row["volume_id"])
     connection = export["connection"]
     node = connection["data"]["node"]
     connected_rows = [other for other in others if other["connection"]]
@@ -244,7 +244,7 @@ async def connected(
     }
     event = AttachmentEvent.CONNECTED if row["status"] != "attached" else AttachmentEvent.COMPLETED
     if not await rows.transition(db, TABLE, row["id"], event.value, changes):
-        raise absent("Volume attachment", row["id"])
+        raise resource_not_found("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
 
 
@@ -252,10 +252,10 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
     """Mark an attachment as attached, or raise a 404 Fault if it has ended."""
     changes = {"attached_us": service.now_us(), **columns}
     if not await rows.transition(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
-        raise absent("Volume attachment", row["id"])
+        raise resource_not_found("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
     await job_queue.end_for(db, row["id"], "attachment.expire")
-    await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.LET_GO)
+    await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.DEFERRED_DELETE)
 
 
 def check_host(volume: Row, attachment_rows: list[Row], host: str | None) -> None:
@@ -270,13 +270,13 @@ async def remove(db: Connection, service: Service, row: Row) -> None:
     """Delete an attachment. The volume becomes available if it has no others."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await job_queue.end_for(db, row["id"], "attachment.expire")
-    await settle_status(db, service, row["volume_id"])
+    await recompute_status(db, service, row["volume_id"])
 
 
-async def settle_status(db: Connection, service: Service, volume_id: str) -> None:
+async def recompute_status(db: Connection, service: Service, volume_id: str) -> None:
     """Derive an idle volume's status from its attachments."""
     await volumes.move(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
-    if not await volumes.attachments_of(db, volume_id):
+    if not await volumes.get_attachments(db, volume_id):
         await job_queue.end_for(db, volume_id, "volume.unstick")
 
 

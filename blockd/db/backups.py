@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.db import job_queue, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from blockd.states import BackupEvent, VolumeEvent
 from blockd.tables import backup
@@ -24,7 +24,7 @@ async def get(db: Connection, backup_id: str) -> Row:
     """Return a backup row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, backup_id)
     if row is None:
-        raise absent("Backup", backup_id[:80])
+        raise resource_not_found("Backup", backup_id[:80])
     return row
 
 
@@ -49,7 +49,7 @@ async def begin(
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
 
 
-async def others_at(db: Connection, row: Row) -> bool:
+async def shares_objects(db: Connection, row: Row) -> bool:
     """Return True if another backup uses the same objects.
 
     This happens when a backup record is imported under another ID.
@@ -58,13 +58,13 @@ async def others_at(db: Connection, row: Row) -> bool:
     return await rows.count(db, TABLE, *same, TABLE.c.id != row["id"]) > 0
 
 
-async def children_of(db: Connection, *backup_ids: str) -> set[str]:
+async def with_dependents(db: Connection, *backup_ids: str) -> set[str]:
     """Return the subset of `backup_ids` that have dependent incremental backups."""
     statement = sa.select(TABLE.c.parent_id).where(TABLE.c.parent_id.in_(backup_ids))
     return {str(name) for (name,) in (await db.execute(statement)).all()}
 
 
-async def newest_of(db: Connection, volume_id: str, project_id: str) -> Row | None:
+async def get_latest(db: Connection, volume_id: str, project_id: str) -> Row | None:
     """Return a volume's latest available backup, the base for an incremental one."""
     statement = (
         sa.select(TABLE)

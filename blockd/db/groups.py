@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.db import snapshots, volume_types, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import Service
 from blockd.tables import group
 from core.api.context import RequestContext
@@ -40,12 +40,12 @@ async def get_type_by_name(db: Connection, name: str) -> Row | None:
     return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
 
 
-async def type_of(db: Connection, context: RequestContext, reference: str) -> Row:
+async def get_type(db: Connection, context: RequestContext, reference: str) -> Row:
     """Return a visible group type by ID or name, or raise a 404 Fault."""
     row = await rows.by_id(db, TYPES, reference) or await get_type_by_name(db, reference)
     if row is None or not (row["is_public"] or context.is_allowed("context_is_admin")):
         context.absence_is_open = True
-        raise absent("Group type", reference[:80])
+        raise resource_not_found("Group type", reference[:80])
     return row
 
 
@@ -73,14 +73,14 @@ async def check_type(db: Connection, row: Row, reference: str) -> None:
         raise bad_request(f"Group {row['id']} does not support volumes of type {reference[:80]}.")
 
 
-async def volumes_of(db: Connection, group_id: str) -> list[Row]:
+async def get_volumes(db: Connection, group_id: str) -> list[Row]:
     """Return the volumes in a group, oldest first."""
     table = volumes.TABLE
     statement = sa.select(table).where(table.c.group_id == group_id)
     return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
-async def snapshots_of(db: Connection, group_snapshot_id: str) -> list[Row]:
+async def get_snapshots(db: Connection, group_snapshot_id: str) -> list[Row]:
     """Return the volume snapshots that belong to a group snapshot."""
     table = snapshots.TABLE
     statement = sa.select(table).where(table.c.group_snapshot_id == group_snapshot_id)

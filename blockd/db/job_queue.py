@@ -25,7 +25,7 @@ from core.sql.rows import Row
 TABLE = work.work
 # Job kinds that create a volume without and with copying data.
 CREATE, COPY = "volume.create", "volume.copy"
-LET_GO = "volume.let_go"
+DEFERRED_DELETE = "volume.let_go"
 JOBS = JobQueue(TABLE, slow=(COPY, "backup.create", "backup.restore"))
 REMOVE_S = 86_400  # An accepted deletion must finish, even after a long storage outage.
 OnFailure = Callable[[Service, Connection, Row, str], Awaitable[None]]
@@ -61,7 +61,7 @@ async def add(
     after_commit(db, "volume", service.wake)
 
 
-async def follow(
+async def add_followup(
     db: Connection, service: Service, before: Row, kind: str, subject_id: str, **parameters: Any
 ) -> None:
     """Queue a follow-up job for the requester of the job `before`.
@@ -75,14 +75,14 @@ async def follow(
     after_commit(db, "volume", service.wake)
 
 
-async def hurry(db: Connection, service: Service, subject_id: str, kind: str) -> None:
+async def run_now(db: Connection, service: Service, subject_id: str, kind: str) -> None:
     """Make a delayed job runnable immediately."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind, TABLE.c.owner.is_(None))
     await rows.update_where(db, TABLE, {"lease_us": service.now_us()}, *same)
     after_commit(db, "volume", service.wake)
 
 
-async def forget(db: Connection, subject_id: str, kind: str) -> None:
+async def cancel_queued(db: Connection, subject_id: str, kind: str) -> None:
     """Cancel a queued job, or raise a 409 Fault if a worker is running it."""
     same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
     await rows.delete(db, TABLE, *same, TABLE.c.owner.is_(None))

@@ -13,7 +13,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = message.message
-KEPT_US = 30 * 86_400 * 1_000_000
+RETENTION_US = 30 * 86_400 * 1_000_000
 # Event IDs encode the resource type, action and detail, as in Cinder's user messages.
 EVENTS = {
     "schedule": "VOLUME_VOLUME_001_002",
@@ -31,7 +31,7 @@ EVENTS = {
 TYPES = {"volume": "VOLUME", "snapshot": "VOLUME_SNAPSHOT", "backup": "VOLUME_BACKUP"}
 
 
-async def tell(
+async def create_for_job(
     db: Connection, service: Service, work: Row, text: str, *, event: str | None = None
 ) -> None:
     """Create a user message that explains to a job's project why the job failed.
@@ -55,7 +55,7 @@ async def tell(
             "level": "ERROR",
             "text": text[:1000],
             "created_us": now_us,
-            "expires_us": now_us + KEPT_US,
+            "expires_us": now_us + RETENTION_US,
         },
     )
 

@@ -29,7 +29,7 @@ DEFAULTS = {
     "backup_gigabytes": 1000,
     "groups": 10,
 }
-BY_TYPE = ("volumes", "gigabytes", "snapshots")
+PER_TYPE_RESOURCES = ("volumes", "gigabytes", "snapshots")
 
 
 async def type_names(db: Connection) -> dict[str, str]:
@@ -39,14 +39,14 @@ async def type_names(db: Connection) -> dict[str, str]:
     return {str(name): str(text) for name, text in result}
 
 
-def of_types(names: Iterable[str]) -> list[str]:
+def per_type_resource_names(names: Iterable[str]) -> list[str]:
     """Return the per-type quota resource names for the given volume type names."""
-    return [f"{resource}_{name}" for name in names for resource in BY_TYPE]
+    return [f"{resource}_{name}" for name in names for resource in PER_TYPE_RESOURCES]
 
 
 async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
     """Return the limits of a quota class for every resource."""
-    limits = DEFAULTS | dict.fromkeys(of_types((await type_names(db)).values()), -1)
+    limits = DEFAULTS | dict.fromkeys(per_type_resource_names((await type_names(db)).values()), -1)
     limit_rows = await rows.fetch_all(
         db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name)
     )
@@ -54,7 +54,7 @@ async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str,
     return limits
 
 
-async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
+async def get_limits(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's limits, falling back to those of the default class."""
     limits = await defaults(db)
     limit_rows = await rows.fetch_all(
@@ -64,13 +64,13 @@ async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
     return limits
 
 
-async def used_by(db: Connection, project_id: str) -> dict[str, int]:
+async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's usage of every quota resource.
 
     Gigabytes count both volumes and snapshots.
     """
     names = await type_names(db)
-    used = dict.fromkeys((*DEFAULTS, *of_types(names.values())), 0)
+    used = dict.fromkeys((*DEFAULTS, *per_type_resource_names(names.values())), 0)
     for table, resource in ((volume.volume, "volumes"), (snapshot.snapshot, "snapshots")):
         statement = (
             sa.select(table.c.volume_type_id, sa.func.count(), sa.func.sum(table.c.size))
@@ -83,7 +83,7 @@ async def used_by(db: Connection, project_id: str) -> dict[str, int]:
                 used[resource + suffix] = used.get(resource + suffix, 0) + int(count)
                 gigabytes = "gigabytes" + suffix
                 used[gigabytes] = used.get(gigabytes, 0) + int(size or 0)
-    for type_id, more in await _growing(db, project_id):
+    for type_id, more in await _pending_extends(db, project_id):
         for suffix in ["", f"_{names[type_id]}"] if type_id in names else [""]:
             used["gigabytes" + suffix] += more
     table = backup.backup
@@ -94,7 +94,7 @@ async def used_by(db: Connection, project_id: str) -> dict[str, int]:
     return used
 
 
-async def _growing(db: Connection, project_id: str) -> list[tuple[str, int]]:
+async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, int]]:
     """Return (type ID, added GiB) for each pending extend, which counts as usage."""
     volume_table, jobs = volume.volume, work.work
     promised = sa.select(
@@ -116,7 +116,7 @@ async def check(
 
     If `type_name` is given, the quotas of that volume type also apply.
     """
-    limits, used = await limits_of(db, project_id), await used_by(db, project_id)
+    limits, used = await get_limits(db, project_id), await get_usage(db, project_id)
     for resource, more in deltas.items():
         for name in (resource, f"{resource}_{type_name}" if type_name else ""):
             limit = limits.get(name, -1)
@@ -126,6 +126,6 @@ async def check(
 
 async def check_size(db: Connection, project_id: str, size: int) -> None:
     """Raise a 413 Fault if `size` exceeds the project's per-volume limit."""
-    limit = (await limits_of(db, project_id))["per_volume_gigabytes"]
+    limit = (await get_limits(db, project_id))["per_volume_gigabytes"]
     if 0 <= limit < size:
         raise over_quota("per_volume_gigabytes", wanted=size, used=0, limit=limit)

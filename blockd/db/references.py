@@ -29,7 +29,7 @@ from core.sql.rows import Row
 CHANGE_S = 600
 ENGINE = ("engine_id", "engine_snapshot_id")
 # Job kinds that neither read nor change volume contents.
-ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.LET_GO)
+HOUSEKEEPING_JOBS = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.DEFERRED_DELETE)
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
@@ -43,14 +43,14 @@ def engine_attributes(context: RequestContext, row: Row) -> Row:
     return {f"ringstack:{name}": row[name] for name in ENGINE if name in row}
 
 
-async def pins_of(db: Connection, engine_id: str, but: str = "") -> frozenset[str]:
+async def get_referenced_pins(db: Connection, engine_id: str, but: str = "") -> frozenset[str]:
     """Return the pins of a library volume that snapshots reference, except `but`."""
     table = snapshots.TABLE
     statement = sa.select(table.c.engine_snapshot_id).where(table.c.engine_id == engine_id)
     return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {but}
 
 
-async def volume_of(db: Connection, engine_id: str, but: str = "") -> bool:
+async def is_referenced_by_volume(db: Connection, engine_id: str, but: str = "") -> bool:
     """Return True if a managed or unmanaged volume references a library volume.
 
     The volume `but`, which is being deleted, is ignored.
@@ -70,7 +70,7 @@ async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     return [parameters for parameters in all_parameters if parameters.get("engine_id") == engine_id]
 
 
-async def worked_on(db: Connection, volume: Row) -> bool:
+async def has_pending_job(db: Connection, volume: Row) -> bool:
     """Return True if a job will read or change a volume, regardless of its status."""
     table = job_queue.TABLE
     candidates = sa.or_(
@@ -78,7 +78,7 @@ async def worked_on(db: Connection, volume: Row) -> bool:
         table.c.kind.in_((job_queue.CREATE, job_queue.COPY, "backup.create", "backup.restore")),
     )
     for job in await rows.fetch_all(
-        db, sa.select(table).where(candidates, table.c.kind.not_in(ASIDE))
+        db, sa.select(table).where(candidates, table.c.kind.not_in(HOUSEKEEPING_JOBS))
     ):
         parameters = job["parameters"]
         if volume["id"] in {job["subject_id"], parameters.get("volume_id")}:
@@ -88,18 +88,18 @@ async def worked_on(db: Connection, volume: Row) -> bool:
     return False
 
 
-async def check_free_to_leave(db: Connection, volume: Row) -> None:
+async def check_can_leave_project(db: Connection, volume: Row) -> None:
     """Raise a 400 Fault if jobs still use a volume that is to leave its project.
 
     The jobs would otherwise read or overwrite the next owner's data.
     """
-    if await worked_on(db, volume):
+    if await has_pending_job(db, volume):
         raise bad_request(
             f"Invalid volume: {volume['id']} is still being copied, backed up or changed."
         )
 
 
-async def patience_s(db: Connection, engine_id: str) -> int:
+async def change_deadline_s(db: Connection, engine_id: str) -> int:
     """Return the deadline in seconds for a job that changes a library volume.
 
     The deadline is longer if the job must wait for a copy from that volume.
@@ -136,12 +136,12 @@ async def remove(service: Service, engine_id: str, *, of: str = "") -> None:
     """
     await check_unread(service, engine_id)
     async with service.database.read() as db:
-        if await volume_of(db, engine_id, but=of):
+        if await is_referenced_by_volume(db, engine_id, but=of):
             return
         table = snapshots.TABLE
         own_pins = sa.select(table.c.engine_snapshot_id).where(table.c.volume_id == of)
         going = {str(name) for (name,) in (await db.execute(own_pins)).all()}
-        keep = await pins_of(db, engine_id) - going
+        keep = await get_referenced_pins(db, engine_id) - going
     writer = ""
     # A partly deleted volume cannot be described, but must still be deleted.
     with suppress(NotFound):
@@ -166,11 +166,13 @@ async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
         await service.volumes.drop_snapshot(engine_id, pin)
 
 
-async def leave(db: Connection, service: Service, before: Row, *engine_ids: str) -> None:
+async def queue_cleanup(db: Connection, service: Service, before: Row, *engine_ids: str) -> None:
     """Queue cleanup jobs for library volumes that have lost their last reference.
 
     Call this in the transaction that deletes the referencing rows.
     """
     for engine_id in sorted(set(engine_ids)):
-        if not (await volume_of(db, engine_id) or await pins_of(db, engine_id)):
-            await job_queue.follow(db, service, before, "volume.tidy", engine_id)
+        if not (
+            await is_referenced_by_volume(db, engine_id) or await get_referenced_pins(db, engine_id)
+        ):
+            await job_queue.add_followup(db, service, before, "volume.tidy", engine_id)

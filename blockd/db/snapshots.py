@@ -6,7 +6,7 @@ from typing import Any
 
 from blockd.api.schemas import stripped
 from blockd.db import job_queue, quotas, volumes
-from blockd.fault import absent, wrong_status
+from blockd.fault import resource_not_found, wrong_status
 from blockd.service import Service
 from blockd.states import USABLE, SnapshotEvent
 from blockd.tables import snapshot
@@ -24,7 +24,7 @@ async def get(db: Connection, snapshot_id: str) -> Row:
     """Return a snapshot row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, snapshot_id)
     if row is None:
-        raise absent("Snapshot", snapshot_id[:80])
+        raise resource_not_found("Snapshot", snapshot_id[:80])
     return row
 
 

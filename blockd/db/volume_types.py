@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import sqlalchemy as sa
 
 from blockd.contract import Limits
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import BACKEND, Service
 from blockd.tables import volume, volume_type
 from core.api.context import RequestContext
@@ -84,11 +84,11 @@ async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
         context.is_allowed("context_is_admin")
         or await has_access(db, row, context.identity.project_id)
     ):
-        raise absent("Volume type", type_id[:80])
+        raise resource_not_found("Volume type", type_id[:80])
     return row
 
 
-async def for_use(db: Connection, context: RequestContext, reference: str) -> Row:
+async def get_usable(db: Connection, context: RequestContext, reference: str) -> Row:
     """Return a type that the caller may use by ID or name, or raise a 404 Fault."""
     row = await find(db, reference)
     allowed = row is not None and (
@@ -97,7 +97,7 @@ async def for_use(db: Connection, context: RequestContext, reference: str) -> Ro
     )
     if row is None or not allowed:
         context.absence_is_open = True
-        raise absent("Volume type", reference[:80])
+        raise resource_not_found("Volume type", reference[:80])
     return row
 
 
@@ -122,7 +122,7 @@ async def check_free(db: Connection, name: str, but: str = "") -> None:
         raise conflict(f"Volume Type {name[:80]} already exists.")
 
 
-def unmet(row: Row) -> str | None:
+def unmet_requirement(row: Row) -> str | None:
     """Return the key of a type requirement that the backend does not meet, or None."""
     for key, actual in CAPABILITIES.items():
         required = row["extra_specs"].get(key, row["extra_specs"].get(f"capabilities:{key}"))
@@ -131,7 +131,7 @@ def unmet(row: Row) -> str | None:
     return None
 
 
-def shareable(row: Row) -> bool:
+def allows_multiattach(row: Row) -> bool:
     """Return True if the type allows multiattach."""
     return str(row["extra_specs"].get("multiattach", "")).strip().lower() == "<is> true"
 
@@ -152,7 +152,7 @@ def storage_settings(row: Row) -> tuple[str | None, int]:
     return policy_of(row), retention_s(row)
 
 
-async def limits_of(db: Connection, row: Row, size: int) -> Limits:
+async def get_limits(db: Connection, row: Row, size: int) -> Limits:
     """Return the backend-enforced QoS limits for a volume of `size` GiB."""
     qos_row = await rows.by_id(db, QOS, row["qos_id"]) if row["qos_id"] else None
     if qos_row is None:

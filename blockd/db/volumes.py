@@ -6,9 +6,9 @@ from collections.abc import Mapping
 
 import sqlalchemy as sa
 
-from blockd.fault import absent, wrong_status
+from blockd.fault import resource_not_found, wrong_status
 from blockd.service import Service
-from blockd.states import AT_REST, VolumeEvent, resting
+from blockd.states import IDLE, VolumeEvent, idle_status
 from blockd.tables import attachment, snapshot, transfer, volume
 from core.sql import rows
 from core.sql.database import Connection, changed, happened
@@ -17,14 +17,14 @@ from core.sql.rows import Row
 TABLE = volume.volume
 # Columns that affect usage accounting.
 ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})
-ENDS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
+COMPLETION_EVENTS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
 
 
 async def get(db: Connection, volume_id: str) -> Row:
     """Return a volume row without an access check, or raise a 404 Fault."""
     row = await rows.by_id(db, TABLE, volume_id)
     if row is None:
-        raise absent("Volume", volume_id[:80])
+        raise resource_not_found("Volume", volume_id[:80])
     return row
 
 
@@ -48,14 +48,16 @@ async def move(
     """
     _notify_accounting(db, volume_id, changes)
     to = event.value
-    if to.to == AT_REST:
-        attachment_rows = await attachments_of(db, volume_id)
-        to = to._replace(to=resting(attachment_row["status"] for attachment_row in attachment_rows))
+    if to.to == IDLE:
+        attachment_rows = await get_attachments(db, volume_id)
+        to = to._replace(
+            to=idle_status(attachment_row["status"] for attachment_row in attachment_rows)
+        )
     moved = await rows.transition(
         db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()}
     )
-    if moved and event in ENDS:
-        happened(db, "volume", ENDS[event], {"id": volume_id})
+    if moved and event in COMPLETION_EVENTS:
+        happened(db, "volume", COMPLETION_EVENTS[event], {"id": volume_id})
     return moved
 
 
@@ -70,25 +72,25 @@ async def begin(
 
 async def remove(db: Connection, row: Row) -> None:
     """Delete a volume row with its snapshots and notify usage accounting."""
-    pins = await snapshots_of(db, row["id"])
+    pins = await get_snapshots(db, row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     for kind, deleted_row in (*(("snapshot", pin) for pin in pins), ("volume", row)):
         changed(db, kind, deleted_row["id"])
         happened(db, kind, "delete", deleted_row)
 
 
-async def snapshots_of(db: Connection, volume_id: str) -> list[Row]:
+async def get_snapshots(db: Connection, volume_id: str) -> list[Row]:
     """Return the snapshots of a volume, oldest first."""
     return await rows.filter_in(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")
 
 
-async def attachments_of(db: Connection, *volume_ids: str) -> list[Row]:
+async def get_attachments(db: Connection, *volume_ids: str) -> list[Row]:
     """Return the attachments of the given volumes, oldest first."""
     table = attachment.attachment
     return await rows.filter_in(db, table, "volume_id", volume_ids, "created_us", "id")
 
 
-async def offered(db: Connection, volume_id: str) -> bool:
+async def has_pending_transfer(db: Connection, volume_id: str) -> bool:
     """Return True if the volume has a pending transfer."""
     table = transfer.transfer
     open_ones = (table.c.volume_id == volume_id, table.c.accepted == sa.false())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from blockd.db import attachments
-from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import AttachmentEvent
@@ -19,7 +19,7 @@ async def expire(service: Service, work: Row) -> Finish:
         if not await rows.transition(
             db, attachments.TABLE, name, AttachmentEvent.EXPIRED.value, {}
         ):
-            return nothing
+            return no_op
         row = await attachments.get(db, name)
     await export_placement.close_export(service, row)
 

@@ -14,14 +14,14 @@ from contextlib import suppress
 import msgspec
 
 from blockd.backup import manifest
-from blockd.backup.manifest import CHUNK_BYTES, About, Chunk, Manifest
+from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest, VolumeAttributes
 from blockd.db import backups, messages, references, snapshots, volumes
 from blockd.db import job_queue as queue
 from blockd.db.volume_types import TABLE as TYPES
-from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.jobs.volumes import create_empty
 from blockd.operations import export_placement
-from blockd.operations.copy_volume import WrittenSince, last_writer
+from blockd.operations.copy_volume import WriterChanged, last_writer
 from blockd.service import GIB, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from core.errors import Conflict, NotFound, Refused
@@ -45,12 +45,14 @@ async def _pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
     return volume["engine_id"], pin
 
 
-async def _manifest_of(service: Service, row: Row) -> Manifest:
+async def _load_manifest(service: Service, row: Row) -> Manifest:
     data = await service.chunks.get(row["container"], f"{row['prefix']}/manifest")
     return manifest.decode(data, row["manifest_digest"])
 
 
-async def _touched(service: Service, parent: Row, engine_id: str, pin: str) -> set[int] | None:
+async def _changed_chunks(
+    service: Service, parent: Row, engine_id: str, pin: str
+) -> set[int] | None:
     """Return the chunks changed since the parent's pin, or None if that pin is gone."""
     if parent["engine_id"] != engine_id or parent["engine_snapshot_id"] is None:
         return None
@@ -64,7 +66,7 @@ async def _touched(service: Service, parent: Row, engine_id: str, pin: str) -> s
     return touched
 
 
-async def _holding_data(disk: Disk) -> set[int]:
+async def _data_chunks(disk: Disk) -> set[int]:
     """Return the indexes of the chunks that contain data."""
     indexes: set[int] = set()
     for start in range(0, disk.size, GIB):
@@ -105,17 +107,17 @@ async def create(service: Service, work: Row) -> Finish:
     disk = await service.volumes.view(engine_id, snapshot_id=pin)
     try:
         old: dict[int, Chunk] = {}
-        indexes = await _holding_data(disk)
+        indexes = await _data_chunks(disk)
         if parent is not None:
             # A snapshot can be older and smaller than the parent backup, so drop chunks beyond its
             # size.
-            parent_chunks = (await _manifest_of(service, parent)).chunks
+            parent_chunks = (await _load_manifest(service, parent)).chunks
             old = {at: chunk for at, chunk in parent_chunks.items() if at * CHUNK_BYTES < disk.size}
-            touched = await _touched(service, parent, engine_id, pin)
+            touched = await _changed_chunks(service, parent, engine_id, pin)
             indexes = (indexes | set(old)) if touched is None else touched
         chunks = await _store(service, row, disk, indexes, old)
         # Use the attributes saved at request time, so that every attempt writes the same manifest.
-        about = msgspec.convert(work["parameters"].get("about") or volume, About)
+        about = msgspec.convert(work["parameters"].get("about") or volume, VolumeAttributes)
         new_manifest = Manifest(row["id"], row["volume_id"], disk.size, chunks, about)
     finally:
         await disk.close()
@@ -170,10 +172,10 @@ async def on_create_failure(service: Service, db: Connection, work: Row, reason:
     row = await rows.by_id(db, volumes.TABLE, work["parameters"]["volume_id"])
     if row is not None and work["parameters"].get("snapshot_id") is None:
         pin = f"backup-{work['subject_id']}"
-        await queue.follow(db, service, work, "volume.unpin", row["engine_id"], pin=pin)
+        await queue.add_followup(db, service, work, "volume.unpin", row["engine_id"], pin=pin)
     await backups.move(db, service, work["subject_id"], BackupEvent.NOT_CREATED, fail_reason=reason)
     await _release(db, service, work)
-    await messages.tell(db, service, work, f"create backup:{reason}")
+    await messages.create_for_job(db, service, work, f"create backup:{reason}")
 
 
 async def restore(service: Service, work: Row) -> Finish:
@@ -183,7 +185,7 @@ async def restore(service: Service, work: Row) -> Finish:
         row = await backups.get(db, work["subject_id"])
         volume = await volumes.get(db, parameters["volume_id"])
         kind = await rows.by_id(db, TYPES, volume["volume_type_id"])
-    contents = await _manifest_of(service, row)
+    contents = await _load_manifest(service, row)
     if contents.size > volume["size"] * GIB:
         raise Refused("TooLarge", "the backup is larger than the volume")
     if parameters["fresh"]:
@@ -191,7 +193,7 @@ async def restore(service: Service, work: Row) -> Finish:
     else:
         await references.check_unread(service, volume["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
-            await service.volumes.snapshot(volume["engine_id"], _before(work))
+            await service.volumes.snapshot(volume["engine_id"], _rollback_pin(work))
     restore_writer = _writer(work)
     try:
         writer = await last_writer(
@@ -199,10 +201,10 @@ async def restore(service: Service, work: Row) -> Finish:
         )
         disk = await service.volumes.attach(volume["engine_id"], restore_writer, writer)
         try:
-            await pour(service, row, contents, disk, fresh=parameters["fresh"])
+            await write_chunks(service, row, contents, disk, fresh=parameters["fresh"])
         finally:
             await disk.close()
-    except WrittenSince:
+    except WriterChanged:
         if not parameters["fresh"]:
             raise
 
@@ -220,15 +222,17 @@ async def restore(service: Service, work: Row) -> Finish:
         )
         if not parameters["fresh"]:
             engine_id = volume["engine_id"]
-            await queue.follow(db, service, work, "volume.unpin", engine_id, pin=_before(work))
-        await references.leave(
+            await queue.add_followup(
+                db, service, work, "volume.unpin", engine_id, pin=_rollback_pin(work)
+            )
+        await references.queue_cleanup(
             db, service, work, volume["engine_id"]
         )  # The volume may have been force-deleted meanwhile.
 
     return finish
 
 
-def _before(work: Row) -> str:
+def _rollback_pin(work: Row) -> str:
     """Return the name of the pin that preserves the volume's state before a restore."""
     return f"restore-{work['id']}"
 
@@ -238,7 +242,9 @@ def _writer(work: Row) -> str:
     return f"restore {work['id']}"
 
 
-async def pour(service: Service, row: Row, contents: Manifest, disk: Disk, *, fresh: bool) -> None:
+async def write_chunks(
+    service: Service, row: Row, contents: Manifest, disk: Disk, *, fresh: bool
+) -> None:
     """Write a backup's chunks to a disk. Ranges that the backup omits become zeros."""
     if not fresh:
         end = 0
@@ -264,10 +270,10 @@ async def on_restore_failure(service: Service, db: Connection, work: Row, reason
     if parameters["fresh"]:
         await volumes.move(db, service, parameters["volume_id"], VolumeEvent.NOT_CREATED)
         # The volume may have been force-deleted before its data was created.
-        await references.leave(db, service, work, parameters["volume_id"])
+        await references.queue_cleanup(db, service, work, parameters["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
-        back = {"engine_id": volume["engine_id"], "pin": _before(work), "own": _writer(work)}
-        await queue.follow(
+        back = {"engine_id": volume["engine_id"], "pin": _rollback_pin(work), "own": _writer(work)}
+        await queue.add_followup(
             db,
             service,
             work,
@@ -276,21 +282,21 @@ async def on_restore_failure(service: Service, db: Connection, work: Row, reason
             owner=parameters.get("owner"),
             **back,
         )
-    await messages.tell(db, service, work, f"restore backup:{reason}")
+    await messages.create_for_job(db, service, work, f"restore backup:{reason}")
 
 
-async def put_back(service: Service, work: Row) -> Finish:
+async def roll_back_restore(service: Service, work: Row) -> Finish:
     """Undo the writes of a failed restore, and fence any attempt that still runs."""
     parameters = work["parameters"]
     engine_id, pin, restore_writer = parameters["engine_id"], parameters["pin"], parameters["own"]
     # The restore never started, or another writer has the volume.
-    with suppress(NotFound, WrittenSince):
+    with suppress(NotFound, WriterChanged):
         writer = await last_writer(service.volumes, engine_id, parameters["owner"], restore_writer)
         await service.volumes.revert(engine_id, pin, writer, restore_writer)
 
     async def finish(db: Connection) -> None:
         await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_RESTORED)
-        await queue.follow(db, service, work, "volume.unpin", engine_id, pin=pin)
+        await queue.add_followup(db, service, work, "volume.unpin", engine_id, pin=pin)
 
     return finish
 
@@ -301,9 +307,9 @@ async def delete(service: Service, work: Row) -> Finish:
     await queue.stop(service, work["subject_id"], making)
     async with service.database.read() as db:
         row = await backups.get(db, work["subject_id"])
-        shared = await backups.others_at(db, row)
+        shared = await backups.shares_objects(db, row)
     if row["status"] != "deleting":  # An administrator has reset the status.
-        return nothing
+        return no_op
     await confirm()
     if not shared:
         await _remove_objects(service, row)
@@ -329,12 +335,12 @@ async def _remove_objects(service: Service, row: Row) -> None:
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the backup deletion as failed and notify the project."""
     await backups.move(db, service, work["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason)
-    await messages.tell(db, service, work, f"delete backup:{reason}")
+    await messages.create_for_job(db, service, work, f"delete backup:{reason}")
 
 
 HANDLERS = {
     "backup.create": JobHandler(create, on_create_failure),
     "backup.restore": JobHandler(restore, on_restore_failure),
-    "volume.put_back": JobHandler(put_back),
+    "volume.put_back": JobHandler(roll_back_restore),
     "backup.delete": JobHandler(delete, on_delete_failure),
 }

@@ -17,7 +17,7 @@ async def delete(service: Service, work: Row) -> Finish:
     """Delete the member volumes that are marked for deletion, and then the group."""
     group_id = work["subject_id"]
     async with service.database.read() as db:
-        members = [row for row in await groups.volumes_of(db, group_id) if going(row)]
+        members = [row for row in await groups.get_volumes(db, group_id) if is_deleting(row)]
     for row in members:
         await references.remove(service, row["engine_id"], of=row["id"])
 
@@ -31,7 +31,7 @@ async def delete(service: Service, work: Row) -> Finish:
     return finish
 
 
-def going(row: Row) -> bool:
+def is_deleting(row: Row) -> bool:
     """Return True if a volume is still `deleting`. An administrator may have reset its status."""
     return bool(row["status"] == "deleting")
 
@@ -39,9 +39,9 @@ def going(row: Row) -> bool:
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the group, and any volumes that were being deleted, as failed."""
     await groups.change(db, service, work["subject_id"], status="error")
-    for row in await groups.volumes_of(db, work["subject_id"]):
+    for row in await groups.get_volumes(db, work["subject_id"]):
         await volumes.move(db, service, row["id"], VolumeEvent.NOT_DELETED)
-    await messages.tell(db, service, work, f"group:{reason}")
+    await messages.create_for_job(db, service, work, f"group:{reason}")
 
 
 async def await_volumes(service: Service, work: Row) -> Finish:
@@ -52,7 +52,7 @@ async def await_volumes(service: Service, work: Row) -> Finish:
     """
     group_id = work["subject_id"]
     async with service.database.read() as db:
-        statuses = {row["status"] for row in await groups.volumes_of(db, group_id)}
+        statuses = {row["status"] for row in await groups.get_volumes(db, group_id)}
     if "creating" in statuses:
         raise Unavailable("NotYet", "volumes of the group are still being created")
 
@@ -66,11 +66,11 @@ async def await_volumes(service: Service, work: Row) -> Finish:
 async def snapshot(service: Service, work: Row) -> Finish:
     """Pin every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
-        pins = await groups.snapshots_of(db, work["subject_id"])
+        pins = await groups.get_snapshots(db, work["subject_id"])
     for pin in pins:
         for earlier in range(1, work["attempts"]):
-            await service.volumes.drop_snapshot(pin["engine_id"], _position(pin, earlier))
-    pin_names = {pin["id"]: _position(pin, work["attempts"]) for pin in pins}
+            await service.volumes.drop_snapshot(pin["engine_id"], _attempt_pin(pin, earlier))
+    pin_names = {pin["id"]: _attempt_pin(pin, work["attempts"]) for pin in pins}
     await export_placement.snapshot_together(
         service, [(pin["engine_id"], pin_names[pin["id"]]) for pin in pins]
     )
@@ -90,12 +90,12 @@ async def snapshot(service: Service, work: Row) -> Finish:
     return finish
 
 
-def _position(pin: Row, attempt: int) -> str:
+def _attempt_pin(pin: Row, attempt: int) -> str:
     """Return a per-attempt pin name, so that a late attempt cannot replace the pin."""
     return f"{pin['id']}-{attempt}"
 
 
-async def _positions(service: Service, pin: Row) -> list[str]:
+async def _all_pins(service: Service, pin: Row) -> list[str]:
     """Return a snapshot's pin and any pins left by failed attempts."""
     try:
         info = await service.volumes.describe(pin["engine_id"])
@@ -117,33 +117,33 @@ async def _set(db: Connection, service: Service, group_snapshot_id: str, status:
 async def on_snapshot_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the group snapshot and all its volume snapshots as failed."""
     await _set(db, service, work["subject_id"], "error")
-    for pin in await groups.snapshots_of(db, work["subject_id"]):
+    for pin in await groups.get_snapshots(db, work["subject_id"]):
         await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_CREATED)
-    await messages.tell(db, service, work, f"group snapshot:{reason}")
+    await messages.create_for_job(db, service, work, f"group snapshot:{reason}")
 
 
 async def on_drop_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the group snapshot and its remaining snapshots as `error_deleting`."""
     await _set(db, service, work["subject_id"], "error_deleting")
-    for pin in await groups.snapshots_of(db, work["subject_id"]):
+    for pin in await groups.get_snapshots(db, work["subject_id"]):
         await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_DELETED)
-    await messages.tell(db, service, work, f"group snapshot:{reason}")
+    await messages.create_for_job(db, service, work, f"group snapshot:{reason}")
 
 
 async def drop_snapshot(service: Service, work: Row) -> Finish:
     """Delete a group snapshot and drop all its pins."""
     group_snapshot_id = work["subject_id"]
     async with service.database.read() as db:
-        pins = await groups.snapshots_of(db, group_snapshot_id)
+        pins = await groups.get_snapshots(db, group_snapshot_id)
     for pin in pins:
-        for position in await _positions(service, pin):
+        for position in await _all_pins(service, pin):
             await references.remove_pin(service, pin["engine_id"], position)
 
     async def finish(db: Connection) -> None:
         for pin in pins:
             await snapshots.remove(db, pin)
         await rows.delete(db, groups.SNAPSHOTS, groups.SNAPSHOTS.c.id == group_snapshot_id)
-        await references.leave(db, service, work, *(pin["engine_id"] for pin in pins))
+        await references.queue_cleanup(db, service, work, *(pin["engine_id"] for pin in pins))
 
     return finish
 

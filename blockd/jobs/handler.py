@@ -12,6 +12,6 @@ JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish
 
 
-async def nothing(db: Connection) -> None:
+async def no_op(db: Connection) -> None:
     """Finish a job without changing any rows."""
     del db

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from blockd.db import job_queue as queue
 from blockd.db import messages, references, snapshots
-from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent
@@ -32,7 +32,7 @@ async def create(service: Service, work: Row) -> Finish:
 async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the snapshot as failed and notify the project."""
     await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_CREATED)
-    await messages.tell(db, service, work, f"create snapshot:{reason}")
+    await messages.create_for_job(db, service, work, f"create snapshot:{reason}")
 
 
 async def delete(service: Service, work: Row) -> Finish:
@@ -41,12 +41,12 @@ async def delete(service: Service, work: Row) -> Finish:
     async with service.database.read() as db:
         row = await snapshots.get(db, work["subject_id"])
     if row["status"] != "deleting":  # An administrator has reset the status.
-        return nothing
+        return no_op
     await references.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
         await snapshots.remove(db, row)
-        await references.leave(db, service, work, row["engine_id"])
+        await references.queue_cleanup(db, service, work, row["engine_id"])
 
     return finish
 
@@ -54,7 +54,7 @@ async def delete(service: Service, work: Row) -> Finish:
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the snapshot deletion as failed and notify the project."""
     await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_DELETED)
-    await messages.tell(db, service, work, f"delete snapshot:{reason}")
+    await messages.create_for_job(db, service, work, f"delete snapshot:{reason}")
 
 
 HANDLERS = {

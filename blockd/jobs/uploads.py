@@ -96,8 +96,10 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     await service.images.delete_if_incomplete(db, work["parameters"]["image_id"])
     row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
     if row is not None:
-        await queue.follow(db, service, work, "volume.unpin", row["engine_id"], pin=pin_of(work))
-    await messages.tell(db, service, work, f"copy volume to image:{reason}")
+        await queue.add_followup(
+            db, service, work, "volume.unpin", row["engine_id"], pin=pin_of(work)
+        )
+    await messages.create_for_job(db, service, work, f"copy volume to image:{reason}")
 
 
 async def remove_image(service: Service, work: Row) -> Finish:

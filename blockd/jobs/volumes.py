@@ -12,7 +12,7 @@ from contextlib import suppress
 from blockd.db import attachments, messages, references, snapshots, volume_types, volumes
 from blockd.db import job_queue as queue
 from blockd.jobs import uploads
-from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.jobs.handler import Finish, JobHandler, no_op
 from blockd.operations import delete_volume, export_placement
 from blockd.operations.copy_volume import copy, last_writer
 from blockd.operations.filesystems import Filesystem, format_volume
@@ -27,7 +27,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from volume.contract import IMAGES
 
-MAKING: Mapping[str, queue.OnFailure | None] = {
+CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
     **dict.fromkeys((queue.CREATE, queue.COPY, "volume.refuse", "volume.extend", "volume.reimage")),
     uploads.KIND: uploads.on_failure,
 }
@@ -125,13 +125,15 @@ async def on_create_failure(service: Service, db: Connection, work: Row, reason:
     parameters = work["parameters"]
     if parameters.get("source") == "volume":
         pin = copy_pin(work["subject_id"])
-        await queue.follow(db, service, work, "volume.unpin", parameters["engine_id"], pin=pin)
-    await messages.tell(
+        await queue.add_followup(
+            db, service, work, "volume.unpin", parameters["engine_id"], pin=pin
+        )
+    await messages.create_for_job(
         db, service, work, f"create volume:{reason}", event=work["parameters"].get("event")
     )
 
 
-async def refuse(service: Service, work: Row) -> Finish:
+async def reject_unplaced(service: Service, work: Row) -> Finish:
     """Fail immediately for a volume that no backend can hold."""
     del service
     raise Refused("NoBackend", str(work["parameters"]["reason"]))
@@ -139,14 +141,14 @@ async def refuse(service: Service, work: Row) -> Finish:
 
 async def delete(service: Service, work: Row) -> Finish:
     """Delete a volume, its snapshots and their data in the volume library."""
-    await queue.stop(service, work["subject_id"], MAKING)
+    await queue.stop(service, work["subject_id"], CANCELLED_BY_DELETE)
     async with service.database.read() as db:
         row = await volumes.get(db, work["subject_id"])
-        pins = await volumes.snapshots_of(db, row["id"])
-        attached = await volumes.attachments_of(db, row["id"])
+        pins = await volumes.get_snapshots(db, row["id"])
+        attached = await volumes.get_attachments(db, row["id"])
         source = await rows.by_id(db, volumes.TABLE, row["source_volid"] or "")
     if row["status"] != "deleting":  # An administrator has reset the status.
-        return nothing
+        return no_op
     if source is not None:  # The copy may have failed and left its source pin behind.
         await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
     for attachment_row in attached:  # Attachments remain only after a forced delete.
@@ -157,7 +159,7 @@ async def delete(service: Service, work: Row) -> Finish:
     async def finish(db: Connection) -> None:
         await volumes.remove(db, row)
         if source is not None:
-            await references.leave(db, service, work, source["engine_id"])
+            await references.queue_cleanup(db, service, work, source["engine_id"])
 
     return finish
 
@@ -165,7 +167,7 @@ async def delete(service: Service, work: Row) -> Finish:
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the volume deletion as failed and notify the project."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_DELETED)
-    await messages.tell(db, service, work, f"delete volume:{reason}")
+    await messages.create_for_job(db, service, work, f"delete volume:{reason}")
 
 
 async def retry_delete_with_server(service: Service, work: Row) -> Finish:
@@ -200,7 +202,7 @@ async def extend(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def _came_to_nothing(db: Connection, service: Service, work: Row, mark: VolumeEvent) -> None:
+async def _set_error_status(db: Connection, service: Service, work: Row, mark: VolumeEvent) -> None:
     """Set the error status `mark` on a volume, unless the job is `unmarked`.
 
     Clients detect a failure from the status. A requesting service does not need the error status,
@@ -212,8 +214,8 @@ async def _came_to_nothing(db: Connection, service: Service, work: Row, mark: Vo
 
 async def on_extend_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the extend as failed and notify the project. The data is intact."""
-    await _came_to_nothing(db, service, work, VolumeEvent.NOT_EXTENDED)
-    await messages.tell(db, service, work, f"extend volume:{reason}")
+    await _set_error_status(db, service, work, VolumeEvent.NOT_EXTENDED)
+    await messages.create_for_job(db, service, work, f"extend volume:{reason}")
 
 
 async def revert(service: Service, work: Row) -> Finish:
@@ -236,7 +238,7 @@ async def on_revert_failure(service: Service, db: Connection, work: Row, reason:
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_REVERTED)
     pin = work["parameters"]["snapshot_id"]
     await snapshots.move(db, service, pin, SnapshotEvent.REVERTED)
-    await messages.tell(db, service, work, f"revert to snapshot:{reason}")
+    await messages.create_for_job(db, service, work, f"revert to snapshot:{reason}")
 
 
 async def reimage(service: Service, work: Row) -> Finish:
@@ -258,22 +260,22 @@ async def reimage(service: Service, work: Row) -> Finish:
             **about,
         )
         left = row["engine_id"] if replaced else parameters["engine_id"]
-        await queue.follow(db, service, work, "volume.tidy", left)
+        await queue.add_followup(db, service, work, "volume.tidy", left)
 
     return finish
 
 
 async def on_reimage_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Mark the reimage as failed and delete the replacement. The old data is intact."""
-    await _came_to_nothing(db, service, work, VolumeEvent.NOT_REIMAGED)
-    await queue.follow(db, service, work, "volume.tidy", work["parameters"]["engine_id"])
-    await messages.tell(db, service, work, f"reimage volume:{reason}")
+    await _set_error_status(db, service, work, VolumeEvent.NOT_REIMAGED)
+    await queue.add_followup(db, service, work, "volume.tidy", work["parameters"]["engine_id"])
+    await messages.create_for_job(db, service, work, f"reimage volume:{reason}")
 
 
 async def purge_library_volume(service: Service, work: Row) -> Finish:
     """Delete a replaced or never-used library volume if it is unreferenced now."""
     await references.remove(service, work["subject_id"])
-    return nothing
+    return no_op
 
 
 async def unpin(service: Service, work: Row) -> Finish:
@@ -282,12 +284,12 @@ async def unpin(service: Service, work: Row) -> Finish:
     await references.remove_pin(service, engine_id, work["parameters"]["pin"])
 
     async def finish(db: Connection) -> None:
-        await references.leave(db, service, work, engine_id)
+        await references.queue_cleanup(db, service, work, engine_id)
 
     return finish
 
 
-async def unstick(service: Service, work: Row) -> Finish:
+async def reset_abandoned_status(service: Service, work: Row) -> Finish:
     """Reset a volume's status after a client abandoned an attach or detach.
 
     The new status is derived from the volume's attachments.
@@ -296,7 +298,7 @@ async def unstick(service: Service, work: Row) -> Finish:
     async def finish(db: Connection) -> None:
         row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
         if row is not None and row["status"] == work["parameters"]["status"]:
-            await attachments.settle_status(db, service, row["id"])
+            await attachments.recompute_status(db, service, row["id"])
 
     return finish
 
@@ -304,13 +306,13 @@ async def unstick(service: Service, work: Row) -> Finish:
 HANDLERS = {
     queue.CREATE: JobHandler(create, on_create_failure),
     queue.COPY: JobHandler(create, on_create_failure),
-    "volume.refuse": JobHandler(refuse, on_create_failure),
+    "volume.refuse": JobHandler(reject_unplaced, on_create_failure),
     "volume.delete": JobHandler(delete, on_delete_failure),
-    queue.LET_GO: JobHandler(retry_delete_with_server),
+    queue.DEFERRED_DELETE: JobHandler(retry_delete_with_server),
     "volume.extend": JobHandler(extend, on_extend_failure),
     "volume.revert": JobHandler(revert, on_revert_failure),
     "volume.reimage": JobHandler(reimage, on_reimage_failure),
     "volume.tidy": JobHandler(purge_library_volume),
     "volume.unpin": JobHandler(unpin),
-    "volume.unstick": JobHandler(unstick),
+    "volume.unstick": JobHandler(reset_abandoned_status),
 }

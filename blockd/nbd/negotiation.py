@@ -3,7 +3,7 @@
 `Negotiation.feed` consumes bytes, returns the reply bytes and finally sets the negotiated
 parameters.
 
-A client is disconnected (`Broken`) if it violates the protocol, sends more than MAX_OPTIONS options
+A client is disconnected (`ProtocolViolation`) if it violates the protocol, sends more than MAX_OPTIONS options
 or announces an oversized option. If TLS is required, the server reveals nothing else before TLS
 starts, not even the export names.
 """
@@ -38,7 +38,7 @@ class Offer(NamedTuple):
     snapshots: tuple[str, ...] = ()
 
 
-class Agreed(NamedTuple):
+class NegotiatedOptions(NamedTuple):
     """The negotiated parameters for the transmission phase.
 
     `contexts` maps metadata context IDs to names.
@@ -50,7 +50,7 @@ class Agreed(NamedTuple):
     contexts: dict[int, str]
 
 
-class Broken(Corrupt):
+class ProtocolViolation(Corrupt):
     """Protocol violation by the client, after which the connection must be closed."""
 
     def __init__(self, message: str) -> None:
@@ -76,7 +76,7 @@ class Negotiation:
         self._structured = False
         self._extended = False
         self._contexts: tuple[str, dict[int, str]] = ("", {})
-        self.agreed: Agreed | None = None
+        self.agreed: NegotiatedOptions | None = None
         # Set when the client's TLS handshake follows the pending reply.
         self.start_tls = False
         self.closed = False
@@ -109,9 +109,9 @@ class Negotiation:
                 return b""
             self._flags = int.from_bytes(self._take(4), "big")
             if self._flags & ~wire.HANDSHAKE_FLAGS:
-                raise Broken("the client set unknown flags")
+                raise ProtocolViolation("the client set unknown flags")
             if not self._flags & wire.CLIENT_FIXED_NEWSTYLE:
-                raise Broken("the client does not support the fixed newstyle handshake")
+                raise ProtocolViolation("the client does not support the fixed newstyle handshake")
         while self.agreed is None and not self.closed and not self.start_tls:
             option = self._next()
             if option is None:
@@ -133,25 +133,25 @@ class Negotiation:
             return None
         magic, option, length = wire.OPTION.unpack_from(self._buffer)
         if magic != wire.OPTION_MAGIC:
-            raise Broken("an option has an invalid magic number")
+            raise ProtocolViolation("an option has an invalid magic number")
         if length > wire.OPTION_BYTES_MAX:
-            raise Broken("an option is too long")
+            raise ProtocolViolation("an option is too long")
         if len(self._buffer) < wire.OPTION.size + length:
             return None
         self._options += 1
         if self._options > MAX_OPTIONS:
-            raise Broken("too many options")
+            raise ProtocolViolation("too many options")
         self._take(wire.OPTION.size)
         return option, self._take(length)
 
     def _answer(self, option: int, data: bytes) -> bytes:
         if not self._secured and option not in {Option.STARTTLS, Option.ABORT}:
             if option == Option.EXPORT_NAME:
-                raise Broken("TLS is required")
+                raise ProtocolViolation("TLS is required")
             return wire.option_reply(option, Reply.ERR_TLS_REQD, b"TLS is required")
         try:
             return self._handle(option, data)
-        except Broken:
+        except ProtocolViolation:
             raise
         except Corrupt as error:
             return wire.option_reply(option, Reply.ERR_INVALID, error.message.encode())
@@ -185,10 +185,10 @@ class Negotiation:
 
     def _export_name(self, data: bytes) -> bytes:
         if len(data) > wire.NAME_BYTES_MAX:
-            raise Broken("a name is longer than 4096 bytes")
+            raise ProtocolViolation("a name is longer than 4096 bytes")
         offer = self._find(data.decode(errors="replace"))
         if offer is None:
-            raise Broken("there is no such export")
+            raise ProtocolViolation("there is no such export")
         assert self._flags is not None
         self._agree(offer)
         zeroes = b"" if self._flags & wire.CLIENT_NO_ZEROES else bytes(124)
@@ -197,7 +197,9 @@ class Negotiation:
     def _agree(self, offer: Offer) -> None:
         name, contexts = self._contexts
         export_contexts = contexts if name == offer.name else {}
-        self.agreed = Agreed(offer.name, self._structured, self._extended, export_contexts)
+        self.agreed = NegotiatedOptions(
+            offer.name, self._structured, self._extended, export_contexts
+        )
 
     def _flags_of(self, offer: Offer) -> int:
         flags = offer.flags
@@ -221,7 +223,7 @@ class Negotiation:
         if self._secured:
             return wire.option_reply(Option.STARTTLS, Reply.ERR_INVALID, b"TLS is there already")
         if self._buffer:
-            raise Broken("the client sent data before TLS was set up")
+            raise ProtocolViolation("the client sent data before TLS was set up")
         self.start_tls = True
         return wire.option_reply(Option.STARTTLS, Reply.ACK)
 

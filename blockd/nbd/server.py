@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from blockd.nbd.export import Export
-from blockd.nbd.negotiation import Agreed, Negotiation, Offer
+from blockd.nbd.negotiation import NegotiatedOptions, Negotiation, Offer
 from blockd.nbd.psk import Psk, psk_context
 from blockd.nbd.transmission import Transmission
 from blockd.nbd.wire import Transmission as Flags
@@ -156,7 +156,7 @@ class NbdServer:
         for name in self.names:
             await self.remove(name)
 
-    def begin(self, handshake: Handshake, agreed: Agreed) -> Transmission | None:
+    def begin(self, handshake: Handshake, agreed: NegotiatedOptions) -> Transmission | None:
         """Create a session for a client that has negotiated an export.
 
         Return None if the export is gone or has too many connections.
@@ -269,7 +269,7 @@ class Handshake(asyncio.Protocol):
         elif self._negotiation.agreed is not None:
             self._switch(self._negotiation.agreed)
 
-    def _switch(self, agreed: Agreed) -> None:
+    def _switch(self, agreed: NegotiatedOptions) -> None:
         transport = self._transport
         assert transport is not None
         session = self._server.begin(self, agreed._replace(name=agreed.name or self._only or ""))

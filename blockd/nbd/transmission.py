@@ -20,7 +20,7 @@ from typing import cast
 
 from blockd.nbd import wire
 from blockd.nbd.export import Export
-from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, Agreed
+from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, NegotiatedOptions
 from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
 from core.runtime.malloc_tuning import unfilled
@@ -64,7 +64,12 @@ class Transmission(asyncio.BufferedProtocol):
     """
 
     def __init__(
-        self, export: Export, agreed: Agreed, gone: Callable[[], None], *, outlives: bool = False
+        self,
+        export: Export,
+        agreed: NegotiatedOptions,
+        gone: Callable[[], None],
+        *,
+        outlives: bool = False,
     ) -> None:
         self._export = export
         self._outlives = outlives

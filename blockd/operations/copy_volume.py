@@ -13,7 +13,7 @@ WINDOW_BYTES = 1 << 30
 COPY = "copy"  # The owner name under which a volume is attached while it is being created.
 
 
-class WrittenSince(Refused):
+class WriterChanged(Refused):
     """Error for a volume that another owner attached after a job was accepted.
 
     The job must not overwrite it. If the job was to create the volume, the job is already complete.
@@ -49,7 +49,7 @@ async def last_writer(volumes: Volumes, volume_id: str, *owners: str | None) -> 
     info = await volumes.describe(volume_id)
     await confirm()
     if info.owner not in owners and None not in owners:
-        raise WrittenSince
+        raise WriterChanged
     return info.writer
 
 
@@ -62,18 +62,18 @@ async def copy(
     """
     source = await volumes.view(source_id, snapshot_id=snapshot_id, of=of)
     try:
-        with suppress(WrittenSince):
+        with suppress(WriterChanged):
             writer = await last_writer(volumes, target_id, "", COPY)
             target = await volumes.attach(target_id, COPY, writer)
             try:
-                await pour(source, target)
+                await copy_extents(source, target)
             finally:
                 await target.close()
     finally:
         await source.close()
 
 
-async def pour(source: Disk, target: Disk) -> None:
+async def copy_extents(source: Disk, target: Disk) -> None:
     """Copy the data extents of one open disk to another, and flush the target."""
     for start in range(0, source.size, WINDOW_BYTES):
         window = min(WINDOW_BYTES, source.size - start)

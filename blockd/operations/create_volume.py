@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from blockd.access import caller_project_id, row_of
+from blockd.access import caller_project_id, get_visible_row
 from blockd.api.schemas import as_bool, number, stripped
 from blockd.db import (
     backups,
@@ -22,10 +22,10 @@ from blockd.db import (
     volume_types,
     volumes,
 )
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
 from blockd.service import GIB, ZONE, Service
-from blockd.times import parsed
+from blockd.times import parse_time
 from core.api.context import NOTHING, RequestContext
 from core.api.fault import Fault, bad_request
 from core.auth.service_token import is_service
@@ -40,8 +40,8 @@ SOURCES = ("snapshot_id", "source_volid", "imageRef", "backup_id")
 GIB_MAX = SIZE_MAX // GIB
 COPY_S = 86_400  # Deadline that allows for copying a large volume.
 # Metadata key that requests a clone of the source as it was at a past time.
-AT = "ringstack:at"
-IMAGE_FACTS = ("container_format", "disk_format", "min_disk", "min_ram", "size", "checksum")
+POINT_IN_TIME_KEY = "ringstack:at"
+IMAGE_ATTRIBUTES = ("container_format", "disk_format", "min_disk", "min_ram", "size", "checksum")
 
 
 class Source(NamedTuple):
@@ -79,7 +79,7 @@ def image_metadata(image: Image) -> dict[str, str]:
     facts = {
         "image_id": image.id,
         "image_name": image.name,
-        **{name: str(getattr(image, name)) for name in IMAGE_FACTS},
+        **{name: str(getattr(image, name)) for name in IMAGE_ATTRIBUTES},
     }
     return {**dict(image.properties), **facts}
 
@@ -108,10 +108,10 @@ async def check_image_snapshot(db: Connection, context: RequestContext, snapshot
     """
     row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
     if row is None or row["project_id"] != context.identity.project_id:
-        raise absent("Snapshot", snapshot_id[:80])
+        raise resource_not_found("Snapshot", snapshot_id[:80])
 
 
-async def image_of(
+async def get_image(
     db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Image:
     """Return an active image that the caller may use, by ID, unique name or URL.
@@ -136,7 +136,7 @@ def image_gib(image: Image) -> int:
     return max(image.min_disk, -(-max(image.size, image.virtual_size) // GIB))
 
 
-async def source_of(
+async def resolve_source(
     db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
 ) -> Source:
     """Resolve the source that a create request names.
@@ -159,7 +159,7 @@ async def _image(
     db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Source:
     context.allow("volume:create_from_image", of={"project_id": caller_project_id(context)})
-    image = await image_of(db, service, context, reference)
+    image = await get_image(db, service, context, reference)
     snapshot_id = root_snapshot(image)
     if snapshot_id:
         await check_image_snapshot(db, context, snapshot_id)
@@ -174,7 +174,7 @@ async def _image(
 
 
 async def _snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> Source:
-    row = await row_of(db, context, snapshots.TABLE, snapshot_id, "Snapshot")
+    row = await get_visible_row(db, context, snapshots.TABLE, snapshot_id, "Snapshot")
     if row["status"] != "available":
         raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}, not available.")
     parent = await volumes.get(db, row["volume_id"])
@@ -195,7 +195,7 @@ async def _snapshot(db: Connection, context: RequestContext, snapshot_id: str) -
     )
 
 
-async def past_of(
+async def point_in_time_parameters(
     db: Connection, service: Service, source: Row, metadata: Mapping[str, Any]
 ) -> Mapping[str, Any]:
     """Return the `time_us` job parameter if the metadata requests a past state.
@@ -204,12 +204,14 @@ async def past_of(
         Fault: 400 if the time is invalid, outside the retention period, or before the project owned
             the source.
     """
-    text = metadata.get(AT)
+    text = metadata.get(POINT_IN_TIME_KEY)
     if text is None:
         return NOTHING
-    time_us, now_us = parsed(str(text)), service.now_us()
+    time_us, now_us = parse_time(str(text)), service.now_us()
     if time_us is None or time_us > now_us:
-        raise bad_request(f"{AT} must be a time in the past, as in 2026-01-31T12:00:00.")
+        raise bad_request(
+            f"{POINT_IN_TIME_KEY} must be a time in the past, as in 2026-01-31T12:00:00."
+        )
     kind = await volume_types.find(db, source["volume_type_id"])
     window_s = volume_types.retention_s(kind) if kind else 0
     if time_us < now_us - window_s * 1_000_000:
@@ -224,9 +226,9 @@ async def past_of(
 async def _volume(
     db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
 ) -> Source:
-    row = await row_of(db, context, volumes.TABLE, body["source_volid"], "Volume")
+    row = await get_visible_row(db, context, volumes.TABLE, body["source_volid"], "Volume")
     volumes.check_status(row, "available", "in-use")
-    past = await past_of(db, service, row, body.get("metadata") or NOTHING)
+    past = await point_in_time_parameters(db, service, row, body.get("metadata") or NOTHING)
     return Source(
         "volume",
         row["size"],
@@ -242,7 +244,7 @@ async def _volume(
 
 
 async def _backup(db: Connection, context: RequestContext, backup_id: str) -> Source:
-    row = await row_of(db, context, backups.TABLE, backup_id, "Backup")
+    row = await get_visible_row(db, context, backups.TABLE, backup_id, "Backup")
     if row["status"] != "available":
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}, not available.")
     return Source("backup", row["size"], parameters={"backup_id": row["id"]})
@@ -268,7 +270,7 @@ def size_of(body: dict[str, Any], source: Source) -> int:
     return size
 
 
-async def type_of(
+async def resolve_type(
     db: Connection, context: RequestContext, body: dict[str, Any], source: Source
 ) -> Row:
     """Return the requested type, else the source's type, else the project default.
@@ -278,7 +280,7 @@ async def type_of(
     """
     type_reference = body.get("volume_type")
     if type_reference:
-        return await volume_types.for_use(db, context, type_reference)
+        return await volume_types.get_usable(db, context, type_reference)
     if source.type_id is not None:
         source_type = await volume_types.find(db, source.type_id)
         if source_type is not None:
@@ -286,9 +288,9 @@ async def type_of(
     if (
         source.type_name
     ):  # The name is an image property, which an unprivileged user may have written.
-        row = await volume_types.for_use(db, context, source.type_name)
+        row = await volume_types.get_usable(db, context, source.type_name)
         if not await volume_types.has_access(db, row, caller_project_id(context)):
-            raise absent("Volume type", source.type_name[:80])
+            raise resource_not_found("Volume type", source.type_name[:80])
         return row
     return await volume_types.default_for(db, caller_project_id(context))
 
@@ -308,12 +310,12 @@ async def begin(
         Fault: 400, 403, 404 or 409 for an invalid request, 413 if a quota would be exceeded.
     """
     project_id = caller_project_id(context)
-    source = await source_of(db, service, context, body)
+    source = await resolve_source(db, service, context, body)
     if filesystem is not None:
         assert source.kind == "empty", "only a blank volume is formatted"
         source = source._replace(parameters={"filesystem": msgspec.to_builtins(filesystem)})
     size = size_of(body, source)
-    kind = await type_of(db, context, body, source)
+    kind = await resolve_type(db, context, body, source)
     zone = body.get("availability_zone") or ZONE
     if zone != ZONE:
         raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
@@ -321,7 +323,7 @@ async def begin(
         await quotas.check_size(db, project_id, size)
         await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
     row = new_row(service, context, body, size=size, kind=kind)
-    refusal = await why_not(db, kind)
+    refusal = await rejection_reason(db, kind)
     row.update(source.columns, group_id=group_id, placed=not refusal)
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
@@ -353,11 +355,11 @@ async def begin(
     return row
 
 
-async def why_not(db: Connection, kind: Row) -> str:
+async def rejection_reason(db: Connection, kind: Row) -> str:
     """Return the reason that the backend rejects new volumes of a type, or ""."""
-    if await disabled_services.is_off(db, disabled_services.VOLUME):
+    if await disabled_services.is_disabled(db, disabled_services.VOLUME):
         return "The only backend is disabled: an administrator must enable it."
-    unmet = volume_types.unmet(kind)
+    unmet = volume_types.unmet_requirement(kind)
     return f"No backend matches the volume type: {unmet}." if unmet else ""
 
 
@@ -380,7 +382,7 @@ def new_row(
         "volume_type_id": kind["id"],
         "availability_zone": ZONE,
         "bootable": False,
-        "multiattach": volume_types.shareable(kind),
+        "multiattach": volume_types.allows_multiattach(kind),
         "read_only": None,
         "encrypted": encrypted,
         "consumes_quota": True,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 
-from blockd.access import about
+from blockd.access import policy_target
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
@@ -23,7 +23,7 @@ from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 
-ASK_AGAIN_S = 5
+RETRY_S = 5
 
 
 async def begin(
@@ -73,7 +73,7 @@ async def delete_if_unreferenced(
         log.info("volume %s was not deleted: it belongs to another project", volume_id)
         return
     try:
-        delete_context.allow(of=about(row))
+        delete_context.allow(of=policy_target(row))
         # Only the service can have snapshots of its own volume.
         service_owned = is_service(delete_context.identity)
         await begin(
@@ -86,22 +86,22 @@ async def delete_if_unreferenced(
             event=VolumeEvent.GIVE_UP,
         )
     except Refused as error:
-        if await _only_busy(db, row):
+        if await _is_only_busy(db, row):
             await job_queue.add(
-                db, service, delete_context, job_queue.LET_GO, volume_id, delay_s=ASK_AGAIN_S
+                db, service, delete_context, job_queue.DEFERRED_DELETE, volume_id, delay_s=RETRY_S
             )
         else:
             log.info("volume %s stays: %s", volume_id, error.message)
 
 
-async def _only_busy(db: Connection, row: Row) -> bool:
+async def _is_only_busy(db: Connection, row: Row) -> bool:
     """Return True if only temporary conditions block a volume's deletion."""
-    pins = await volumes.snapshots_of(db, row["id"])
+    pins = await volumes.get_snapshots(db, row["id"])
     if any(pin["status"] != "deleting" for pin in pins):
         return False
-    if await volumes.attachments_of(db, row["id"]):
+    if await volumes.get_attachments(db, row["id"]):
         return False
-    return bool(pins) or await references.worked_on(db, row)
+    return bool(pins) or await references.has_pending_job(db, row)
 
 
 async def check(
@@ -120,7 +120,7 @@ async def check(
     """
     if row["migration_status"] in {"migrating", "starting"}:
         raise bad_request(f"Volume {row['id']} is being migrated.")
-    attachment_rows = await volumes.attachments_of(db, row["id"])
+    attachment_rows = await volumes.get_attachments(db, row["id"])
     # As in Cinder, force overrides the status only, never a completed attachment.
     if any(not force or attachment["status"] == "attached" for attachment in attachment_rows):
         raise bad_request(f"Volume {row['id']} is still attached, detach volume first.")
@@ -129,7 +129,7 @@ async def check(
     await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
-    snapshot_rows = await volumes.snapshots_of(db, row["id"])
+    snapshot_rows = await volumes.get_snapshots(db, row["id"])
     if snapshot_rows and not cascade and not service.env.mutant_enabled("snapshots-not-asked"):
         raise bad_request(
             f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete "

@@ -28,7 +28,9 @@ from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 
-NOBODY = "nobody"  # The owner name used to attach a volume only to fence its previous writer.
+FENCING_OWNER = (
+    "nobody"  # The owner name used to attach a volume only to fence its previous writer.
+)
 
 
 def node_of(row: Row) -> str:
@@ -125,12 +127,14 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     if volume is not None:
         log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
         before = await service.volumes.describe(volume["engine_id"])
-        fencing_disk = await service.volumes.attach(before.id, f"{NOBODY} after {before.writer}")
+        fencing_disk = await service.volumes.attach(
+            before.id, f"{FENCING_OWNER} after {before.writer}"
+        )
         await fencing_disk.close()
-        await _end_ways(service, volume["id"], node)
+        await _clear_connections(service, volume["id"], node)
 
 
-async def _end_ways(service: Service, volume_id: str, node: str) -> None:
+async def _clear_connections(service: Service, volume_id: str, node: str) -> None:
     """Clear the connections of all attachments that used a dead node.
 
     Each client gets a new connection on its next request, which for a server is its next start. No

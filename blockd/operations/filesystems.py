@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from blockd.operations.copy_volume import COPY, PIECE_BYTES, WrittenSince, last_writer
+from blockd.operations.copy_volume import COPY, PIECE_BYTES, WriterChanged, last_writer
 from core.errors import Refused, failure_reason
 from core.runtime import command
 from volume.contract import BLOCK_BYTES, Volumes
@@ -49,7 +49,7 @@ async def format_volume(
     Does nothing if a client has attached the volume since, so a repeated job destroys no data.
     Raises NotFound if the tool is not installed, Refused if it fails, and Unavailable.
     """
-    with tempfile.NamedTemporaryFile(prefix="ringstack-mkfs-") as scratch, suppress(WrittenSince):
+    with tempfile.NamedTemporaryFile(prefix="ringstack-mkfs-") as scratch, suppress(WriterChanged):
         scratch.truncate(min(size, filesystem.size_mb * MIB or size))
         arguments = (*COMMANDS[filesystem.type], filesystem.label, scratch.name)
         done = await command.run(*arguments, timeout_s=TIMEOUT_S)

@@ -51,15 +51,15 @@ def check_host(service: Service, host: object) -> None:
 async def unmanage_volume(db: Connection, row: Row) -> None:
     """Unmanage a volume, or raise a 400 Fault if it is in use."""
     volumes.check_status(row, "available", "error")
-    if await volumes.snapshots_of(db, row["id"]):
+    if await volumes.get_snapshots(db, row["id"]):
         raise bad_request("Volume cannot be unmanaged while it has snapshots.")
-    if await volumes.attachments_of(db, row["id"]):
+    if await volumes.get_attachments(db, row["id"]):
         raise bad_request("Volume cannot be unmanaged while it is attached.")
     if row["group_id"] is not None:
         raise bad_request("Volume cannot be unmanaged while it belongs to a group.")
     if row["migration_status"] in {"migrating", "starting"}:
         raise bad_request("Volume cannot be unmanaged while it is being migrated.")
-    await references.check_free_to_leave(db, row)
+    await references.check_can_leave_project(db, row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == row["engine_id"])
     await rows.insert(
         db,
@@ -79,7 +79,9 @@ async def unmanage_volume(db: Connection, row: Row) -> None:
     happened(db, "volume", "delete", row)
 
 
-async def take_volume(db: Connection, service: Service, context: RequestContext, body: Row) -> Row:
+async def manage_volume(
+    db: Connection, service: Service, context: RequestContext, body: Row
+) -> Row:
     """Manage an unmanaged library volume as a new volume, and return its row.
 
     Raises:
@@ -94,7 +96,7 @@ async def take_volume(db: Connection, service: Service, context: RequestContext,
         raise bad_request(f"There is no volume {name[:80]} that could be managed.")
     type_reference = body.get("volume_type")
     kind = (
-        await volume_types.for_use(db, context, type_reference)
+        await volume_types.get_usable(db, context, type_reference)
         if type_reference
         else await volume_types.default_for(db, caller_project_id(context))
     )
@@ -133,7 +135,7 @@ async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
     return sorted(entries, key=lambda entry: str(entry["reference"]["source-name"]))
 
 
-async def take_snapshot(
+async def manage_snapshot(
     db: Connection, service: Service, context: RequestContext, body: Row, info: VolumeInfo | None
 ) -> Row:
     """Manage a pin of a volume as a new snapshot, and return its row.
@@ -195,7 +197,7 @@ async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> lis
     """Return the pins of a volume that are neither internal nor used by a snapshot."""
     if info is None or info.id != volume["engine_id"]:
         return []
-    managed_pins = await references.pins_of(db, volume["engine_id"])
+    managed_pins = await references.get_referenced_pins(db, volume["engine_id"])
     return [
         pin
         for pin in info.snapshots

@@ -21,7 +21,7 @@ from imaged.image_api import Image
 KIND = "volume.reimage"
 
 
-async def fitting_image(
+async def get_validated_image(
     db: Connection, service: Service, context: RequestContext, row: Row, image_id: str
 ) -> Image:
     """Return an image, after checking that it fits in the volume.
@@ -29,7 +29,7 @@ async def fitting_image(
     Raises:
         Fault: 400 if the image is unusable or too large, 409 if its name is ambiguous.
     """
-    image = await create_volume.image_of(db, service, context, image_id)
+    image = await create_volume.get_image(db, service, context, image_id)
     if create_volume.image_gib(image) > row["size"]:
         raise bad_request(f"Image {image.id} is larger than the volume.")
     return image
@@ -53,8 +53,8 @@ async def begin(
     Raises:
         Fault: 400 or 409 if the volume or image is unsuitable.
     """
-    image = await fitting_image(db, service, context, row, image_id)
-    attachment_rows = await volumes.attachments_of(db, row["id"])
+    image = await get_validated_image(db, service, context, row, image_id)
+    attachment_rows = await volumes.get_attachments(db, row["id"])
     if (attachment_rows and not reserved) or any(
         attachment_row["connection"] for attachment_row in attachment_rows
     ):
@@ -76,9 +76,7 @@ async def begin(
     return engine_id
 
 
-async def call_off(
-    db: Connection, service: Service, context: RequestContext, engine_id: str
-) -> None:
+async def cancel(db: Connection, service: Service, context: RequestContext, engine_id: str) -> None:
     """Cancel a pending reimage, so that the volume keeps its current contents."""
     for job in await rows.filter_by(db, job_queue.TABLE, kind=KIND):
         if job["parameters"]["engine_id"] == engine_id:

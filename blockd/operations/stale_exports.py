@@ -24,7 +24,7 @@ log = logging.getLogger("ringstack.block")
 EVERY_S = 20.0
 
 
-async def _leftovers_of(service: Service, node: str) -> set[str]:
+async def _find_stale(service: Service, node: str) -> set[str]:
     """Return the names of a node's exports that have no client and no attachment.
 
     Raises:
@@ -42,7 +42,7 @@ async def _leftovers_of(service: Service, node: str) -> set[str]:
         )
 
 
-async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dict[str, set[str]]:
+async def close_stale(service: Service, before: Mapping[str, set[str]]) -> dict[str, set[str]]:
     """Return the stale exports of each node, and close those also found in `before`.
 
     An export must be stale in two consecutive passes, because a client may be reconnecting.
@@ -50,7 +50,7 @@ async def end_leftovers(service: Service, before: Mapping[str, set[str]]) -> dic
     left = {}
     for node in service.nodes.names():
         try:
-            left[node] = await _leftovers_of(service, node)
+            left[node] = await _find_stale(service, node)
             for name in sorted(left[node] & before.get(node, set())):
                 log.warning("attachment %s has ended: node %s no longer serves it", name, node)
                 await service.nodes.exports(node).close(name)
@@ -64,4 +64,4 @@ async def run_forever(service: Service) -> None:
     left: dict[str, set[str]] = {}
     while True:
         await asyncio.sleep(EVERY_S)
-        left = await end_leftovers(service, left)
+        left = await close_stale(service, left)

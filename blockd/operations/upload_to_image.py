@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.access import about
+from blockd.access import policy_target
 from blockd.api.schemas import as_bool
 from blockd.db import job_queue, volume_types, volumes
 from blockd.service import Service
 from blockd.states import USABLE, VolumeEvent
-from blockd.times import instant_or_none
+from blockd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
@@ -65,7 +65,7 @@ async def begin(
         )
     volumes.check_status(row, *(USABLE if as_bool(body.get("force", False)) else ("available",)))
     if body.get("visibility") == "public":
-        call.allow("volume_extension:volume_actions:upload_public", of=about(row))
+        call.allow("volume_extension:volume_actions:upload_public", of=policy_target(row))
     attributes = attributes_of(call, row, body)
     try:
         image = await service.images.create(db, call, attributes, row["size"])
@@ -84,7 +84,7 @@ async def _format_upload(
     kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     body = {
         "id": row["id"],
-        "updated_at": instant_or_none(row["updated_us"]),
+        "updated_at": format_optional_time(row["updated_us"]),
         "status": "uploading",
         "display_description": row["description"],
         "size": row["size"],

@@ -34,7 +34,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.installation import Installation, host_of, near_url
 from imaged.formats.detect import CONVERTED, detect, rejection_reason
 from imaged.formats.finding import Finding
-from imaged.simplestreams import Disk, disks, document, product_files, root_of
+from imaged.simplestreams import Disk, disks, parse_document, product_files, root_of
 
 PIECE_BYTES = 1 << 20
 DOCUMENT_BYTES_MAX = 256 << 20
@@ -153,11 +153,11 @@ def located(source: str, product: str | None, directory: Path, console: Console)
 
 def streamed(url: str, product: str | None, directory: Path, console: Console) -> Source:
     """Download the newest disk of the one matching product in a Simple Streams index."""
-    body = document(read(url))
+    body = parse_document(read(url))
     root = root_of(url)
     lists = [body]
     if "index" in body:
-        lists = [document(read(urljoin(root, path))) for path in product_files(body)]
+        lists = [parse_document(read(urljoin(root, path))) for path in product_files(body)]
     matches = [disk for products in lists for disk in disks(products, product or "*")]
     if len(matches) != 1:
         listing = "\n".join(f"  {disk.product}  {disk.title}" for disk in matches[:40])

@@ -9,7 +9,7 @@ import click
 
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option
-from computed.agent.outbox import METERS, last_taken
+from computed.agent.outbox import METERS, last_acknowledged
 from computed.agent.paths import DIRECTORY
 from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
@@ -57,7 +57,7 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
             "BadTime", f"{since!r} is not a valid time: use a value such as 2026-12-01"
         ) from None
     # Read this first, so that batches sent during the check are not reported as missing.
-    last_taken_at = last_taken(installation.data / DIRECTORY / METERS)
+    last_taken_at = last_acknowledged(installation.data / DIRECTORY / METERS)
     results = query_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")

@@ -18,7 +18,7 @@ from core.real import boot_id, make_directory, write_durably
 
 KVM = Path("/dev/kvm")
 PROBE_S = 4.0
-KNOWN = Path("/var/cache/ringstack/accelerator")
+CACHE_PATH = Path("/var/cache/ringstack/accelerator")
 FIRMWARE_BYTES = 64 * 1024
 EXIT_VALUE = 0x15
 # The exit status that isa-debug-exit derives from the value.
@@ -39,7 +39,7 @@ PROGRAM = bytes(
 RESET = bytes([0xEA, 0x00, 0x00, 0x00, 0xF0])  # jmp f000:0000
 
 
-def firmware() -> bytes:
+def probe_firmware() -> bytes:
     """Return the probe firmware, which occupies the 64 KiB below 1 MiB."""
     image = bytearray(b"\xf4" * FIRMWARE_BYTES)
     image[: len(PROGRAM)] = PROGRAM
@@ -47,10 +47,10 @@ def firmware() -> bytes:
     return bytes(image)
 
 
-async def runs(accelerator: str) -> bool:
+async def probe_succeeds(accelerator: str) -> bool:
     """Return True if the probe guest finishes in time under `kvm` or `tcg`."""
     with tempfile.NamedTemporaryFile(suffix=".bin") as file:
-        file.write(firmware())
+        file.write(probe_firmware())
         file.flush()
         process = await asyncio.create_subprocess_exec(
             *("qemu-system-x86_64", "-accel", accelerator, "-machine", "pc", "-m", "16"),
@@ -69,7 +69,7 @@ async def runs(accelerator: str) -> bool:
             return False
 
 
-async def best(cache_path: Path = KNOWN) -> str:
+async def detect_accelerator(cache_path: Path = CACHE_PATH) -> str:
     """Return `kvm` if it works, or else `qemu`, libvirt's name for software emulation.
 
     A failing probe is detected only by its timeout, so the result is cached until the next reboot.
@@ -77,15 +77,15 @@ async def best(cache_path: Path = KNOWN) -> str:
     if not os.access(KVM, os.R_OK | os.W_OK):
         return "qemu"
     boot = boot_id().decode()
-    if kind := remembered(cache_path, boot):
+    if kind := read_cached_accelerator(cache_path, boot):
         return kind
-    kind = "kvm" if await runs("kvm") else "qemu"
+    kind = "kvm" if await probe_succeeds("kvm") else "qemu"
     make_directory(cache_path.parent)
     write_durably(cache_path, f"{boot} {kind}".encode())
     return kind
 
 
-def remembered(cache_path: Path, boot: str) -> str:
+def read_cached_accelerator(cache_path: Path, boot: str) -> str:
     """Return the accelerator cached during the boot with ID `boot`, or ""."""
     try:
         cached_boot, _, kind = cache_path.read_text().partition(" ")

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec.structs import replace
 
-from computed.contract import DesiredHostState, Domain, HostReport, Remembered
+from computed.contract import DesiredHostState, Domain, FirmwareVariables, HostReport
 from core.api.client import Reply
 from core.errors import NotFound, Unavailable
 from core.installation import Installation
@@ -83,7 +83,7 @@ class LinkedApi:
         """
         reply = await self._call("GET", f"{self._path}/firmware/{server_id}")
         try:
-            return msgspec.json.decode(reply.body, type=Remembered).variables
+            return msgspec.json.decode(reply.body, type=FirmwareVariables).variables
         except msgspec.MsgspecError as error:
             raise Unavailable(
                 "Compute", f"the firmware response cannot be decoded: {error}"
@@ -96,5 +96,5 @@ class LinkedApi:
             NotFound: The server does not exist.
             Unavailable: The API is unreachable.
         """
-        body = msgspec.json.encode(Remembered(variables))
+        body = msgspec.json.encode(FirmwareVariables(variables))
         await self._call("PUT", f"{self._path}/firmware/{server_id}", body)

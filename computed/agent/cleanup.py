@@ -14,7 +14,7 @@ import asyncio
 import logging
 from pathlib import Path
 
-from computed.agent.domain_xml import Surroundings
+from computed.agent.domain_xml import HostSettings
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.paths import HostPaths
@@ -28,30 +28,32 @@ from core.runtime.netns import host_namespace
 log = logging.getLogger("ringstack.compute")
 
 STOP_S = 60.0
-ASK_EVERY_S = 5.0
-LOOK_S = 0.1
+SHUTDOWN_RETRY_S = 5.0
+POLL_S = 0.1
 
 
 async def stop_all(hypervisor: Hypervisor) -> None:
     """Power off every guest, or raise Unavailable if they cannot be listed."""
     loop = asyncio.get_running_loop()
     end_s, ask_s = loop.time() + STOP_S, loop.time()
-    while powers := await _powers(hypervisor):
+    while powers := await _power_states(hypervisor):
         now_s = loop.time()
-        if now_s >= end_s + ASK_EVERY_S:
+        if now_s >= end_s + SHUTDOWN_RETRY_S:
             log.error("%d guests could not be powered off", len(powers))
             return
         if now_s >= ask_s:
             if now_s >= end_s:
                 log.warning("%d guests did not shut down in time", len(powers))
             late = now_s >= end_s
-            requests = (_end(hypervisor, machine, patient=not late) for machine in powers.items())
+            requests = (
+                _stop_guest(hypervisor, machine, patient=not late) for machine in powers.items()
+            )
             await asyncio.gather(*requests)
-            ask_s = now_s + ASK_EVERY_S
-        await asyncio.sleep(LOOK_S)
+            ask_s = now_s + SHUTDOWN_RETRY_S
+        await asyncio.sleep(POLL_S)
 
 
-async def _end(hypervisor: Hypervisor, machine: tuple[str, str], *, patient: bool) -> None:
+async def _stop_guest(hypervisor: Hypervisor, machine: tuple[str, str], *, patient: bool) -> None:
     """Shut a guest down gracefully if `patient`, or else power it off.
 
     Errors are only logged, because the guest may be exiting and is polled again.
@@ -66,7 +68,7 @@ async def _end(hypervisor: Hypervisor, machine: tuple[str, str], *, patient: boo
         log.info("server %s: %s", server_id, error.message)
 
 
-async def _powers(hypervisor: Hypervisor) -> dict[str, str]:
+async def _power_states(hypervisor: Hypervisor) -> dict[str, str]:
     observed = await hypervisor.observe()
     return {
         name: machine.power
@@ -83,7 +85,7 @@ async def clean_up(data: Path) -> None:
     if not libvirtd.pid():
         return
     nothing = Capacity(0, 0, 0, "", 0, paths.host)
-    around = Surroundings("", str(paths.machines))
+    around = HostSettings("", str(paths.machines))
     hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, around, nothing)
     try:
         await stop_all(hypervisor)

@@ -32,10 +32,10 @@ def write_config_drive(path: Path, contents: Mapping[str, str]) -> None:
     Raises:
         Refused: A path or its contents are invalid, or the total is too large.
     """
-    write_durably(path, image_of(decoded(contents)))
+    write_durably(path, build_iso(decode_files(contents)))
 
 
-def decoded(contents: Mapping[str, str]) -> dict[str, bytes]:
+def decode_files(contents: Mapping[str, str]) -> dict[str, bytes]:
     """Validate and decode base64 file contents, keyed by path.
 
     Raises:
@@ -55,7 +55,7 @@ def decoded(contents: Mapping[str, str]) -> dict[str, bytes]:
     return files
 
 
-def image_of(files: Mapping[str, bytes]) -> bytes:
+def build_iso(files: Mapping[str, bytes]) -> bytes:
     """Build the ISO image, with Rock Ridge and Joliet names next to the short names."""
     from pycdlib.pycdlib import PyCdlib
 

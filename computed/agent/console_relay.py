@@ -22,18 +22,18 @@ IDLE_S = 60.0
 NAME_BYTES = 16
 
 
-class _Line(NamedTuple):
+class _Connection(NamedTuple):
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
     closing: asyncio.TimerHandle
 
 
-class ConsoleLines:
+class ConsoleConnections:
     """The open consoles, keyed by random names known only to their clients."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._lines: dict[str, _Line] = {}
+        self._lines: dict[str, _Connection] = {}
 
     async def open(self, connection: socket.socket) -> str:
         """Register a console connection and return its name."""
@@ -43,9 +43,9 @@ class ConsoleLines:
 
     def _keep(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         closing = asyncio.get_running_loop().call_later(IDLE_S, self.close, name)
-        self._lines[name] = _Line(reader, writer, closing)
+        self._lines[name] = _Connection(reader, writer, closing)
 
-    def _line(self, name: str) -> _Line:
+    def _line(self, name: str) -> _Connection:
         """Return an open console and restart its idle timer, or raise NotFound."""
         line = self._lines.get(name)
         if line is None:

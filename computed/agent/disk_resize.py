@@ -23,10 +23,10 @@ from core.errors import Unavailable
 
 Monitor = Callable[[str], str]
 # Suffix for the temporary node name, which must fit QEMU's limit of 31 characters.
-SPARE = "-grown"
+TEMPORARY_NODE_SUFFIX = "-grown"
 
 
-def tell(monitor: Monitor, disk: Disk) -> None:
+def notify_guest(monitor: Monitor, disk: Disk) -> None:
     """Make a running guest see a disk's current size, or raise Unavailable."""
 
     def execute(command: str, **arguments: Any) -> Any:
@@ -49,11 +49,11 @@ def tell(monitor: Monitor, disk: Disk) -> None:
 
     def move(old: str, fresh: str) -> None:
         execute("blockdev-add", **connection(disk, fresh))
-        execute("blockdev-reopen", options=[over(disk, top, fresh)])
+        execute("blockdev-reopen", options=[reopen_options(disk, top, fresh)])
         execute("blockdev-del", **{"node-name": old})
 
     top, below = nodes_of(execute("query-block"), disk.attachment_id)
-    spare = below + SPARE
+    spare = below + TEMPORARY_NODE_SUFFIX
     if not is_used(spare):
         move(below, spare)
     if is_used(below):
@@ -94,7 +94,7 @@ def connection(disk: Disk, name: str) -> dict[str, Any]:
     }
 
 
-def over(disk: Disk, top: str, below: str) -> dict[str, Any]:
+def reopen_options(disk: Disk, top: str, below: str) -> dict[str, Any]:
     """Return `blockdev-reopen` options that put node `top` on connection `below`."""
     return {
         "node-name": top,

@@ -45,7 +45,7 @@ class Firmware(NamedTuple):
 OVMF = Firmware("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd")
 
 
-class Surroundings(NamedTuple):
+class HostSettings(NamedTuple):
     """Host settings that apply to every guest."""
 
     kind: str  # Either "kvm" or "qemu".
@@ -86,7 +86,7 @@ def variables_path(directory: str, server_id: str) -> str:
     return f"{directory}/{server_id}{VARIABLES}"
 
 
-def domain_xml(domain: Domain, around: Surroundings) -> str:
+def domain_xml(domain: Domain, around: HostSettings) -> str:
     """Return the complete domain XML of a guest."""
     root = etree.Element("domain", type=around.kind)
     _text(root, "name", domain.name)
@@ -113,10 +113,10 @@ def domain_xml(domain: Domain, around: Surroundings) -> str:
     ):
         _text(root, name, action)
     _devices(etree.SubElement(root, "devices"), domain, around)
-    return text_of(root)
+    return serialize_xml(root)
 
 
-def machine_of(domain: Domain, around: Surroundings) -> str:
+def machine_of(domain: Domain, around: HostSettings) -> str:
     """Return a guest's machine type, falling back to the host's default."""
     return domain.machine if domain.machine in MACHINES else around.machine
 
@@ -143,7 +143,7 @@ def _processor(root: etree._Element, kind: str) -> None:
     )  # Five-level paging is expensive under software emulation.
 
 
-def _devices(devices: etree._Element, domain: Domain, around: Surroundings) -> None:
+def _devices(devices: etree._Element, domain: Domain, around: HostSettings) -> None:
     if (
         machine_of(domain, around) == "q35"
     ):  # Without spare root ports, q35 has no slots for hot-plugged devices.
@@ -220,7 +220,7 @@ def interface_element(interface: Interface) -> etree._Element:
     return element
 
 
-def _config_drive(domain: Domain, around: Surroundings) -> etree._Element:
+def _config_drive(domain: Domain, around: HostSettings) -> etree._Element:
     """Return the config drive as a CD-ROM, so that it takes no disk name in the guest."""
     element = etree.Element("disk", type="file", device="cdrom")
     etree.SubElement(element, "driver", name="qemu", type="raw")
@@ -239,12 +239,12 @@ def _config_drive(domain: Domain, around: Surroundings) -> etree._Element:
     return element
 
 
-def text_of(element: etree._Element) -> str:
+def serialize_xml(element: etree._Element) -> str:
     """Serialize an XML element to a string for libvirt."""
     return str(etree.tostring(element, encoding="unicode"))
 
 
-def _parsed(xml: str) -> etree._Element:
+def _parse_xml(xml: str) -> etree._Element:
     parser = etree.XMLParser(resolve_entities=False, no_network=True)
     try:
         return etree.fromstring(xml, parser)
@@ -254,16 +254,16 @@ def _parsed(xml: str) -> etree._Element:
 
 def devices_of(xml: str) -> Devices:
     """Return the devices of a domain, or raise Corrupt if its XML is invalid."""
-    root = _parsed(xml)
+    root = _parse_xml(xml)
     return Devices(_aliases(root, "devices/disk"), _aliases(root, "devices/interface"))
 
 
 def device_xml(xml: str, kind: str, alias: str) -> str | None:
     """Return the XML of a domain's `disk` or `interface` device by alias, or None."""
-    for element in _parsed(xml).iterfind(f"devices/{kind}"):
+    for element in _parse_xml(xml).iterfind(f"devices/{kind}"):
         alias_element = element.find("alias")
         if alias_element is not None and alias_element.get("name") == ALIAS + alias:
-            return text_of(element)
+            return serialize_xml(element)
     return None
 
 
@@ -275,7 +275,7 @@ def with_disk(xml: str, disk: Disk) -> str:
     If the disk takes another disk's boot position, as a rescue disk does, the other disks move
     after it.
     """
-    root = _parsed(xml)
+    root = _parse_xml(xml)
     orders = [
         (boot_element, int(boot_element.get("order", "0")))
         for boot_element in root.iterfind("devices/disk/boot")
@@ -293,25 +293,29 @@ def with_disk(xml: str, disk: Disk) -> str:
         if target.get("dev") == disk.device:
             devices.remove(target.getparent())
     devices.append(disk_element(disk))
-    return text_of(root)
+    return serialize_xml(root)
 
 
-def _way(source: etree._Element) -> list[dict[str, str]]:
+def _export_address(source: etree._Element) -> list[dict[str, str]]:
     """Return the attributes that define the address of a disk's export."""
     return [dict(element.items()) for element in (source, *source.iterfind("host"))]
 
 
-def as_now(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
+def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
     """Return domain XML with current disk addresses and file paths, or None if equal.
 
     Files are matched by base name, because the data directory may have been moved.
     """
-    root, changed = _parsed(xml), False
+    root, changed = _parse_xml(xml), False
     now = {ALIAS + disk.attachment_id: disk_element(disk).find("source") for disk in disks}
     for element in root.iterfind("devices/disk"):
         alias, before = element.find("alias"), element.find("source")
         source = None if alias is None else now.get(alias.get("name", ""))
-        if source is not None and before is not None and _way(source) != _way(before):
+        if (
+            source is not None
+            and before is not None
+            and _export_address(source) != _export_address(before)
+        ):
             element.replace(before, source)
             changed = True
     paths = {file_path.rpartition("/")[2]: file_path for file_path in files}
@@ -325,7 +329,7 @@ def as_now(xml: str, disks: Iterable[Disk], files: Iterable[str]) -> str | None:
         path = paths.get(str(element.text).rpartition("/")[2], element.text)
         changed |= path != element.text
         element.text = path
-    return text_of(root) if changed else None
+    return serialize_xml(root) if changed else None
 
 
 def target_of(xml: str, alias: str) -> str | None:
@@ -333,7 +337,7 @@ def target_of(xml: str, alias: str) -> str | None:
     element = device_xml(xml, "disk", alias)
     if element is None:
         return None
-    target = _parsed(element).find("target")
+    target = _parse_xml(element).find("target")
     return None if target is None else target.get("dev")
 
 

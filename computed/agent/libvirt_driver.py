@@ -28,8 +28,7 @@ from computed.agent import disk_resize, libvirt_loader
 from computed.agent.config_drive import write_config_drive
 from computed.agent.domain_xml import (
     UEFI,
-    Surroundings,
-    as_now,
+    HostSettings,
     config_drive_path,
     console_socket,
     device_xml,
@@ -39,9 +38,10 @@ from computed.agent.domain_xml import (
     interface_element,
     serial_log,
     serial_socket,
+    serialize_xml,
     target_of,
-    text_of,
     variables_path,
+    with_current_paths,
     with_disk,
 )
 from computed.agent.libvirtd import old_logs
@@ -68,23 +68,23 @@ T = TypeVar("T")
 
 THREADS = 4
 # Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
-LASTING = 8
+SLOW_CALL_THREADS = 8
 AGENT_S = 8  # Timeout for a response from the guest agent.
 LOG_BYTES = 1 << 20
 UNPLUG_S = 8.0
-UNPLUG_LOOK_S = 0.1
+UNPLUG_POLL_S = 0.1
 
 
 class LibvirtHypervisor:
     """The libvirt driver for the guests of one host. It connects on first use."""
 
-    def __init__(self, env: Env, uri: str, around: Surroundings, capacity: Capacity) -> None:
+    def __init__(self, env: Env, uri: str, around: HostSettings, capacity: Capacity) -> None:
         self._env = env
         self._uri = uri
         self._around = around
         self._capacity = capacity
         self._threads = ThreadPoolExecutor(THREADS, "libvirt")
-        self._lasting = ThreadPoolExecutor(LASTING, "lasting")
+        self._lasting = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
         self._looking = ThreadPoolExecutor(1, "look")
         self._measuring = ThreadPoolExecutor(1, "measure")
         self._libvirt: ModuleType = libvirt_loader.load()
@@ -305,7 +305,7 @@ class LibvirtHypervisor:
                 saved_xml = domain.managedSaveGetXMLDesc(
                     self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
                 )
-                now = as_now(saved_xml, disks, self._files(server_id))
+                now = with_current_paths(saved_xml, disks, self._files(server_id))
                 if now is not None:
                     domain.managedSaveDefineXML(now)
                 domain.create()
@@ -379,8 +379,8 @@ class LibvirtHypervisor:
 
         if await self._run(request_detach):
             return
-        for _ in range(int(UNPLUG_S / UNPLUG_LOOK_S)):
-            await asyncio.sleep(UNPLUG_LOOK_S)
+        for _ in range(int(UNPLUG_S / UNPLUG_POLL_S)):
+            await asyncio.sleep(UNPLUG_POLL_S)
             if await self._run(gone):
                 return
         raise Unavailable("StillPlugged", "the guest has not released the device yet")
@@ -397,7 +397,7 @@ class LibvirtHypervisor:
         The whole domain is redefined, because a boot disk cannot be added to a definition
         individually.
         """
-        plain = text_of(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
+        plain = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
         def work() -> None:
@@ -425,14 +425,14 @@ class LibvirtHypervisor:
         def work() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
-                disk_resize.tell(
+                disk_resize.notify_guest(
                     lambda command: libvirt_loader.monitor_command(domain, command), disk
                 )
 
         await self._run(work)
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        xml = text_of(interface_element(interface))
+        xml = serialize_xml(interface_element(interface))
         await self._attach(server_id, "interface", interface.port_id, xml)
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
@@ -458,7 +458,7 @@ class LibvirtHypervisor:
 
         def work() -> socket.socket:
             self._domain(server_id)
-            return connected(path)
+            return connect_console(path)
 
         return await self._run(work)
 
@@ -552,7 +552,7 @@ class LibvirtHypervisor:
         return (self._env.wall_us() - started_us) // 1_000_000
 
 
-def connected(path: str) -> socket.socket:
+def connect_console(path: str) -> socket.socket:
     """Connect to a guest's console socket without waiting.
 
     Raises:

@@ -31,15 +31,15 @@ log = logging.getLogger("ringstack.compute")
 PROGRAM = "libvirtd"
 LOGGER = "virtlogd"
 START_S = 20.0
-LOOK_S = 0.05
+POLL_S = 0.05
 STOP_S = 10.0
-KEEP_S = 5.0
+SUPERVISE_EVERY_S = 5.0
 LOG_BYTES_MAX = 2 << 20  # Size at which a guest's log is rotated.
 LOGS_OLD = 1  # Number of rotated logs to keep.
-OWN_LOG_BYTES_MAX = 8 << 20
+DAEMON_LOG_BYTES_MAX = 8 << 20
 REQUESTS_MAX = 16  # Concurrent requests per client. Some of them block on guests.
 # Private directories that are mounted over libvirt's standard ones.
-PLACES = ("run", "lib", "log", "etc")
+PRIVATE_DIRECTORIES = ("run", "lib", "log", "etc")
 # Probing QEMU's capabilities takes seconds, so all clouds on the machine share libvirt's cache.
 CACHE = Path("/var/cache/ringstack/libvirt")
 # $1 is the private directory and $2 is the cache. Only paths are passed in, and only as arguments.
@@ -105,7 +105,7 @@ class Libvirtd:
 
     def pid(self) -> int:
         """Return the PID of libvirtd, or 0 if it is not running."""
-        return _process(self._pid_file)
+        return _running_pid(self._pid_file)
 
     def _settings(self, host_uuid: str) -> dict[Path, bytes]:
         libvirtd_conf = (
@@ -130,12 +130,12 @@ class Libvirtd:
         settings = self._settings(host_uuid)
         if all(path.exists() and path.read_bytes() == text for path, text in settings.items()):
             return
-        await _end(self._pid_file)
+        await _stop_daemon(self._pid_file)
         # With the copied state, libvirtd would kill the original cloud's guests, which it cannot
         # reach.
         if self._is_copied():
             shutil.rmtree(self._directory / "run", ignore_errors=True)
-        for name in PLACES:
+        for name in PRIVATE_DIRECTORIES:
             make_directory(self._directory / name)
         make_directory(CACHE)
         make_directory(self._directory / "sock")
@@ -173,7 +173,7 @@ class Libvirtd:
                 *("sh", "-c", SCRIPT, "libvirtd", str(self._directory), str(CACHE)),
             )
             await self._wait(lambda: self.socket.exists() and self.pid() > 0, PROGRAM)
-        if not _process(self._logger_pid_file):
+        if not _running_pid(self._logger_pid_file):
             socket = self._directory / "run" / "virtlogd-sock"
             socket.unlink(missing_ok=True)
             await self._spawn(
@@ -195,10 +195,10 @@ class Libvirtd:
             )
 
     async def _wait(self, up: Callable[[], bool], program: str) -> None:
-        for _ in range(int(START_S / LOOK_S)):
+        for _ in range(int(START_S / POLL_S)):
             if up():
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         output_lines = (self._directory / "libvirtd.out").read_text(errors="replace").splitlines()
         reason = output_lines[-1] if output_lines else f"see {self._directory}/libvirtd.log"
         raise Unavailable("NoLibvirt", f"{program} failed to start: {reason}")
@@ -206,7 +206,7 @@ class Libvirtd:
     async def store(self, host_uuid: str) -> None:
         """Restart dead daemons and limit the size of libvirtd's logs, until cancelled."""
         while True:
-            await asyncio.sleep(KEEP_S)
+            await asyncio.sleep(SUPERVISE_EVERY_S)
             try:
                 await self.start(host_uuid)
             except (Unavailable, OSError) as error:
@@ -215,16 +215,16 @@ class Libvirtd:
                 # Both files are written in append mode, so truncation is safe.
                 path = self._directory / name
                 with contextlib.suppress(OSError):
-                    if path.stat().st_size > OWN_LOG_BYTES_MAX:
+                    if path.stat().st_size > DAEMON_LOG_BYTES_MAX:
                         os.truncate(path, 0)
 
     async def stop(self) -> None:
         """Stop both daemons. Running guests keep running."""
         for pid_file in (self._pid_file, self._logger_pid_file):
-            await _end(pid_file)
+            await _stop_daemon(pid_file)
 
 
-def _process(pid_file: Path) -> int:
+def _running_pid(pid_file: Path) -> int:
     """Return the PID in a PID file if that daemon is running, or else 0."""
     try:
         pid = int(pid_file.read_text())
@@ -234,16 +234,16 @@ def _process(pid_file: Path) -> int:
     return pid if str(pid_file).encode() in command else 0
 
 
-async def _end(pid_file: Path) -> None:
+async def _stop_daemon(pid_file: Path) -> None:
     """Stop a daemon with SIGTERM, and with SIGKILL after `STOP_S` seconds."""
-    pid = _process(pid_file)
+    pid = _running_pid(pid_file)
     if not pid:
         return
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
-    for _ in range(int(STOP_S / LOOK_S)):
-        if not _process(pid_file):
+    for _ in range(int(STOP_S / POLL_S)):
+        if not _running_pid(pid_file):
             return
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)

@@ -34,7 +34,7 @@ from core.real import write_durably
 log = logging.getLogger("ringstack.compute")
 
 POLL_S = 20.0
-LOOK_S = 1.0  # Poll interval for unannounced changes, such as a guest powering itself off.
+OBSERVE_EVERY_S = 1.0  # Poll interval for unannounced changes, such as a guest powering itself off.
 HEARTBEAT_S = 5.0
 # The first retries are quick, because the network agent may still be creating the guest's
 # interface.
@@ -42,7 +42,7 @@ RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 OFFLINE_S = 0.5
 # Minimum intervals between restarts of a guest that keeps crashing.
 RESTART_S = (0.0, 5.0, 20.0, 60.0, 300.0)
-LASTING_S = 600.0  # A guest that has run this long resets its restart backoff.
+STABLE_UPTIME_S = 600.0  # A guest that has run this long resets its restart backoff.
 BOOT_S = 10.0  # How long a booting guest keeps an emulated CPU busy.
 
 
@@ -209,8 +209,10 @@ class Agent:
 
     def _pause_s(self) -> float:
         now_s = asyncio.get_running_loop().time()
-        soonest = min((fault.after_s for fault in self._faults.values()), default=now_s + LOOK_S)
-        return min(LOOK_S, max(0.02, soonest - now_s))
+        soonest = min(
+            (fault.after_s for fault in self._faults.values()), default=now_s + OBSERVE_EVERY_S
+        )
+        return min(OBSERVE_EVERY_S, max(0.02, soonest - now_s))
 
     async def act(self) -> None:
         """Run one reconcile pass: observe, start the needed steps and report changes."""
@@ -256,7 +258,7 @@ class Agent:
         if self._boots_max is not None and booting >= self._boots_max:
             return False
         last, count = self._restarts.get(server_id), 0
-        if last is not None and now_s - last.at_s <= LASTING_S:
+        if last is not None and now_s - last.at_s <= STABLE_UPTIME_S:
             count, last.before = last.count, None
             if now_s - last.at_s < RESTART_S[min(count, len(RESTART_S) - 1)]:
                 return False
@@ -339,7 +341,7 @@ class Agent:
         elif loop.time() - self._asked[server_id] >= stop_s:
             await self._hypervisor.stop(server_id)
         else:
-            await asyncio.sleep(min(LOOK_S, 0.2))
+            await asyncio.sleep(min(OBSERVE_EVERY_S, 0.2))
 
     async def _send_report(self, version: str, busy: set[str]) -> None:
         now_s = asyncio.get_running_loop().time()

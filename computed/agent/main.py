@@ -16,7 +16,7 @@ from pathlib import Path
 
 from computed.agent import acceleration
 from computed.agent.api_client import LinkedApi
-from computed.agent.domain_xml import Surroundings
+from computed.agent.domain_xml import HostSettings
 from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
@@ -68,8 +68,8 @@ async def serve(data: Path) -> None:
     await ensure(host_namespace(installation))
     libvirtd = Libvirtd(paths.directory, host_namespace(installation))
     host_uuid = paths.host_uuid(env)
-    kind, _ = await asyncio.gather(acceleration.best(), libvirtd.start(host_uuid))
-    around = Surroundings(kind, str(paths.machines))
+    kind, _ = await asyncio.gather(acceleration.detect_accelerator(), libvirtd.start(host_uuid))
+    around = HostSettings(kind, str(paths.machines))
     hypervisor = LibvirtHypervisor(env, libvirtd.uri, around, capacity_of(paths, kind))
     link = ServiceLink.to_api(env, installation)
     api = LinkedApi(link, paths.host, installation)

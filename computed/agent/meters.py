@@ -22,7 +22,14 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from computed.agent.outbox import Outbox
-from computed.agent.readings import Busy, Statistics, busy_ns, chosen, of_parts, of_server
+from computed.agent.readings import (
+    CpuSample,
+    Statistics,
+    busy_ns,
+    device_readings,
+    enabled_readings,
+    server_readings,
+)
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.installation import Installation
@@ -35,7 +42,7 @@ log = logging.getLogger("ringstack.compute")
 SECOND_US = 1_000_000
 RETRY_S = 5.0
 RETRY_S_MAX = 60.0
-ASK_EVERY_S = 300.0  # Interval for polling the settings when there is nothing to send.
+SETTINGS_POLL_S = 300.0  # Interval for polling the settings when there is nothing to send.
 
 
 class MeterApi(Protocol):
@@ -143,7 +150,7 @@ class Meters:
     ) -> None:
         self._env, self._host, self._statistics, self._api = env, host, statistics, api
         self._outbox, self._key = outbox, key
-        self._busy: dict[str, Busy] = {}
+        self._busy: dict[str, CpuSample] = {}
         # Placeholder until the settings arrive from the API.
         self._settings = Settings(0, ())
         self._told, self._batched = asyncio.Event(), asyncio.Event()
@@ -180,14 +187,14 @@ class Meters:
         taken_us = self._env.wall_us()
         readings = itertools.chain.from_iterable(
             (
-                of_server(server_id, stats, self._busy.get(server_id), taken_us),
-                *of_parts(server_id, stats),
+                server_readings(server_id, stats, self._busy.get(server_id), taken_us),
+                *device_readings(server_id, stats),
             )
             for server_id, stats in sorted(stats_by_server.items())
         )
-        selected = tuple(chosen(readings, meters))
+        selected = tuple(enabled_readings(readings, meters))
         now = {server_id: busy_ns(stats) for server_id, stats in stats_by_server.items()}
-        self._busy = {name: Busy(taken_us, ns) for name, ns in now.items() if ns is not None}
+        self._busy = {name: CpuSample(taken_us, ns) for name, ns in now.items() if ns is not None}
         outbox = self._outbox
         batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, selected)
         outbox.add(sign(batch, self._key))
@@ -206,7 +213,7 @@ class Meters:
                 continue
             pause_s = RETRY_S
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ASK_EVERY_S):
+                async with asyncio.timeout(SETTINGS_POLL_S):
                     await self._batched.wait()
 
     async def send(self) -> None:

@@ -64,7 +64,7 @@ class NvramStore:
         path = self._path(server_id)
         if not path.exists() and (data := await self._keeper.firmware(server_id)):
             try:
-                await asyncio.to_thread(lambda: write_durably(path, _unpacked(data)))
+                await asyncio.to_thread(lambda: write_durably(path, _decompress(data)))
             except Corrupt as error:  # Most guests can boot without their saved variables.
                 log.warning("server %s begins with new firmware variables: %s", server_id, error)
 
@@ -102,7 +102,7 @@ class NvramStore:
                     log.info("could not save the UEFI variables of server %s: %s", server_id, error)
 
 
-def _unpacked(data: bytes) -> bytes:
+def _decompress(data: bytes) -> bytes:
     """Decompress untrusted data from another host with a size limit, or raise Corrupt."""
     unpacker = zlib.decompressobj()
     try:

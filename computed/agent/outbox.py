@@ -26,7 +26,7 @@ LOST = frozenset({errno.ENOENT, errno.EIO})
 SENT = ".sent"
 
 
-def last_taken(directory: Path) -> int | None:
+def last_acknowledged(directory: Path) -> int | None:
     """Return the number of a host's last batch if it was acknowledged, or else None."""
     names = sorted(path.name for path in directory.glob(NUMBER + SENT))
     return int(names[-1].removesuffix(SENT)) if names else None

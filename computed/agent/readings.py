@@ -44,7 +44,7 @@ MEMORY_METERS = {  # The meters are in MiB, and libvirt reports KiB.
 }
 
 
-class Busy(NamedTuple):
+class CpuSample(NamedTuple):
     """The total busy time of a guest's CPUs at one instant."""
 
     at_us: int
@@ -74,7 +74,7 @@ def busy_ns(stats: Statistics) -> int | None:
     return used_ns + int(sum(stats.get(f"vcpu.{at}.delay", 0) for at in range(count)))
 
 
-def cpu_util(before: Busy | None, now: Busy, vcpus: int) -> float | None:
+def cpu_util(before: CpuSample | None, now: CpuSample, vcpus: int) -> float | None:
     """Return the percentage of time that a guest's CPUs were busy since `before`.
 
     Return None if there is no earlier sample or the guest has restarted.
@@ -85,7 +85,9 @@ def cpu_util(before: Busy | None, now: Busy, vcpus: int) -> float | None:
     return min(100.0, 100 * share)
 
 
-def of_server(server_id: str, stats: Statistics, before: Busy | None, at_us: int) -> Reading:
+def server_readings(
+    server_id: str, stats: Statistics, before: CpuSample | None, at_us: int
+) -> Reading:
     """Return the server-level CPU, memory and power meters of a guest."""
     vcpus = stats.get("vcpu.current", stats.get("vcpu.maximum"))
     values = {name: stats.get(key) for name, key in MEMORY_METERS.items()}
@@ -95,12 +97,12 @@ def of_server(server_id: str, stats: Statistics, before: Busy | None, at_us: int
         values["memory.usage"] = values["memory.available"] - free / KIB
     now_ns = busy_ns(stats)
     if now_ns is not None:
-        values["cpu_util"] = cpu_util(before, Busy(at_us, now_ns), vcpus or 0)
+        values["cpu_util"] = cpu_util(before, CpuSample(at_us, now_ns), vcpus or 0)
     values |= {"cpu": cpu_ns(stats), "vcpus": vcpus, "power.state": stats.get("state.state")}
     return Reading(server_id, SERVER, "", _drop_missing(values))
 
 
-def of_parts(server_id: str, stats: Statistics) -> Iterator[Reading]:
+def device_readings(server_id: str, stats: Statistics) -> Iterator[Reading]:
     """Yield the readings of a guest's disks and interfaces."""
     for group, kind, meters in (
         ("block", DISK, DISK_METERS),
@@ -117,7 +119,7 @@ def _drop_missing(values: Mapping[str, float | None]) -> dict[str, float]:
     return {name: float(value) for name, value in values.items() if value is not None}
 
 
-def chosen(readings: Iterator[Reading], meters: frozenset[str]) -> Iterator[Reading]:
+def enabled_readings(readings: Iterator[Reading], meters: frozenset[str]) -> Iterator[Reading]:
     """Yield the readings restricted to the meters that the operator has enabled."""
     for reading in readings:
         values = {name: value for name, value in reading.values.items() if name in meters}

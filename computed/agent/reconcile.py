@@ -45,7 +45,7 @@ IDLE = frozenset({PAUSED, SUSPENDED})
 # Device changes run before these verbs, because a paused or suspended guest cannot release a
 # device. All other power changes run first. They unblock a guest that does not release a device,
 # and a starting guest gets its devices from its definition.
-BESIDE_DEVICES = frozenset({PAUSE, SUSPEND, DONE})
+AFTER_DEVICE_STEPS = frozenset({PAUSE, SUSPEND, DONE})
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -75,11 +75,11 @@ def steps(
     for server in desired.servers:
         guest = observed.get(server.server_id) or Observed(server.server_id, ABSENT)
         carried_out = max(done.get(server.server_id, 0), guest.order_done)
-        planned += steps_of(server, guest, carried_out)
+        planned += server_steps(server, guest, carried_out)
     return planned
 
 
-def steps_of(desired: DesiredServer, observed: Observed, carried_out: int) -> list[Step]:
+def server_steps(desired: DesiredServer, observed: Observed, carried_out: int) -> list[Step]:
     """Return the steps to run now for one server."""
     domain, name = desired.domain, desired.server_id
     if domain is None or desired.power == ABSENT:
@@ -96,14 +96,14 @@ def steps_of(desired: DesiredServer, observed: Observed, carried_out: int) -> li
     device_steps: list[Step] = []
     if observed.power == ABSENT:
         device_steps.append(Step(name, DEFINE, domain=domain))
-    elif verbs <= BESIDE_DEVICES:
-        device_steps += plugging(desired, domain, observed)
+    elif verbs <= AFTER_DEVICE_STEPS:
+        device_steps += hotplug_steps(desired, domain, observed)
     # A suspended guest cannot be notified, so its disks are resized after it resumes.
     asleep = SUSPEND in verbs or (observed.power == SUSPENDED and not power)
-    return device_steps + power + ([] if asleep else grown(domain, orders))
+    return device_steps + power + ([] if asleep else resize_steps(domain, orders))
 
 
-def plugging(desired: DesiredServer, domain: Domain, observed: Observed) -> list[Step]:
+def hotplug_steps(desired: DesiredServer, domain: Domain, observed: Observed) -> list[Step]:
     """Return the steps that reconcile a guest's devices, with detaches first."""
     name = domain.server_id
     disks = {disk.attachment_id: disk for disk in domain.disks}
@@ -130,7 +130,7 @@ def plugging(desired: DesiredServer, domain: Domain, observed: Observed) -> list
     return device_steps
 
 
-def grown(domain: Domain, orders: list[Order]) -> list[Step]:
+def resize_steps(domain: Domain, orders: list[Order]) -> list[Step]:
     """Return the steps for pending resize orders, whose argument is an attachment ID."""
     disks = {disk.attachment_id: disk for disk in domain.disks}
     return [
@@ -151,7 +151,7 @@ def power_steps(
     kinds = {order.kind for order in orders}
     start = [Step(name, DEFINE, domain=domain), Step(name, START, order=last)]
     if desired.power == STOPPED:
-        return stopping(desired, power, last)
+        return stop_steps(desired, power, last)
     if power == ABSENT:
         return [Step(name, START, order=last)]
     if power == CRASHED:
@@ -172,7 +172,7 @@ def power_steps(
     return [Step(name, DONE, order=last)] if settled and ORDER_RESIZE not in kinds else []
 
 
-def stopping(desired: DesiredServer, power: str, last: int) -> list[Step]:
+def stop_steps(desired: DesiredServer, power: str, last: int) -> list[Step]:
     """Return the steps for a guest that must be off.
 
     Pending start orders are completed without effect.

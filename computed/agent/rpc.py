@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from computed.agent.console_relay import ConsoleLines
+from computed.agent.console_relay import ConsoleConnections
 from computed.agent.freezer import Freezer
 from computed.contract import Hypervisor
 from core.env import Env
@@ -48,7 +48,7 @@ class AgentRpc:
     ) -> None:
         self._holder = holder
         self._freezer = freezer or Freezer(holder)
-        self._lines = ConsoleLines(env)
+        self._lines = ConsoleConnections(env)
 
     async def handle(self, request: Request) -> Response:
         """Handle one request and convert errors to HTTP statuses."""

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from computed.contract import DesiredHostState, HostReport, Remembered
+from computed.contract import DesiredHostState, FirmwareVariables, HostReport
 from computed.db import hosts, servers
 from computed.guest import metadata
-from computed.guest.metadata import Facts
+from computed.guest.metadata import MetadataInputs
 from computed.hostsync import desired_state, observed_state
 from computed.jobs import devices
 from computed.scheduler import select_host
@@ -29,9 +29,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 WAIT_S_MAX = 60.0
-LOOK_EVERY_S = 2.0
+POLL_EVERY_S = 2.0
 HOST_CHARS = 255
-METADATA_DEEP = 8
+METADATA_DEPTH_MAX = 8
 PASSWORD_BYTES_MAX = 1020
 FIRMWARE_BYTES_MAX = 1 << 20  # Fits a 0.5 MiB file encoded as JSON.
 
@@ -62,7 +62,7 @@ class HostCalls:
             Route("GET", "/why/{server_id}", "ringstack:compute:console", self.why),
         ]
         path = "/metadata/{port_id}"
-        for depth in range(METADATA_DEEP):
+        for depth in range(METADATA_DEPTH_MAX):
             route_list.append(Route("GET", path, guests, self.metadata))
             path += f"/{{s{depth}}}"
         credential_route = "/metadata/{port_id}/openstack/{version}/password"
@@ -82,12 +82,12 @@ class HostCalls:
         feed = self._service.wanted.of(host)
         while True:
             mark = feed.mark
-            host_state = await desired_state.tell(self._service, host)
+            host_state = await desired_state.prepare_to_send(self._service, host)
             if host_state.version != known_version or left_s <= 0:
                 return _json(host_state)
             # Poll as well, because a change by another process that shares the database does not
             # wake this one.
-            step_s = left_s if self._database.sqlite else min(LOOK_EVERY_S, left_s)
+            step_s = left_s if self._database.sqlite else min(POLL_EVERY_S, left_s)
             await feed.wait(step_s, mark)
             left_s -= step_s
 
@@ -113,13 +113,13 @@ class HostCalls:
         """Return a server's stored UEFI variables to the host that now runs it."""
         async with self._database.read() as db:
             row = await rows.by_id(db, servers.FIRMWARE, await _server_id_on_caller_host(db, call))
-        return _json(Remembered(row["variables"] if row else b""))
+        return _json(FirmwareVariables(row["variables"] if row else b""))
 
     async def save_firmware(self, call: ApiRequest) -> None:
         """Store a server's UEFI variables, as sent by its current host."""
         _host(call)  # Reject unauthorized callers before parsing the body.
         try:
-            uefi_state = msgspec.json.decode(call.raw, type=Remembered)
+            uefi_state = msgspec.json.decode(call.raw, type=FirmwareVariables)
         except msgspec.MsgspecError as error:
             raise bad_request(f"The request body is malformed: {error}") from None
         async with self._database.write() as db:
@@ -134,19 +134,23 @@ class HostCalls:
         call.allow()
         async with self._database.read() as db:
             row = await self._behind(db, call)
-            disks = await servers.disks_of(db, row["id"])
-            nics = await servers.nics_of(db, row["id"])
-            addresses = await devices.addresses_of(db, self._service, nics)
+            disks = await servers.get_disks(db, row["id"])
+            nics = await servers.get_nics(db, row["id"])
+            addresses = await devices.get_addresses(db, self._service, nics)
             # Clients can change the groups of a port through the Networking API.
             groups = await self._service.networks.groups_of(
                 db, self._service.context(), list(addresses)
             )
         row["security_groups"] = sorted(set[str]().union(*groups.values()))
         segments = [
-            call.variables[f"s{at}"] for at in range(METADATA_DEEP) if f"s{at}" in call.variables
+            call.variables[f"s{at}"]
+            for at in range(METADATA_DEPTH_MAX)
+            if f"s{at}" in call.variables
         ]
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
-        document = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
+        document = metadata.render_path(
+            "/".join(segments), MetadataInputs(row, disks, nics, addresses), seed
+        )
         if document is None:
             raise Fault(404, "No metadata exists at this path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
@@ -157,8 +161,8 @@ class HostCalls:
         call.allow()
         async with self._database.read() as db:
             server = await servers.get(db, call.variables["server_id"])
-            row = await select_host.why(db, server["id"])
-            host_count = len(await hosts.everyone(db))
+            row = await select_host.get_result(db, server["id"])
+            host_count = len(await hosts.list_all(db))
         reasons = [] if row is None else row["reasons"]
         return {
             "server_id": server["id"],
@@ -234,7 +238,7 @@ def _seconds(text: str | None) -> float:
         raise bad_request("wait_s must be a number of seconds.") from None
 
 
-def _json(payload: DesiredHostState | Remembered) -> ApiResponse:
+def _json(payload: DesiredHostState | FirmwareVariables) -> ApiResponse:
     return ApiResponse(
         msgspec.json.encode(payload), headers=(("Content-Type", "application/json"),)
     )

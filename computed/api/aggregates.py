@@ -8,14 +8,14 @@ import sqlalchemy as sa
 
 from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
-from computed.api.paths import both
-from computed.api.schemas import aggregate_metadata, edged_name, integer, single_key_body
+from computed.api.paths import with_project_variants
+from computed.api.schemas import aggregate_metadata, integer, single_key_body, trimmed_name
 from computed.api.services_hypervisors import get_host_or_404
 from computed.db import hosts, quotas, servers
-from computed.fault import not_built
+from computed.fault import not_implemented
 from computed.service import Service
 from computed.tables import host as tables
-from computed.times import precise
+from computed.times import format_precise_time
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
@@ -29,10 +29,12 @@ API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
 ZONE = nullable(text(1, 255, pattern=r"[^:]*\S[^:]*"))
 CREATE = single_key_body(
-    "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, ["name"], more=False)
+    "aggregate",
+    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, ["name"], more=False),
 )
 UPDATE = single_key_body(
-    "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, more=False, least=1)
+    "aggregate",
+    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, more=False, least=1),
 )
 HOST = ObjectSchema({"host": text(1, 255)}, ["host"], more=False)
 METADATA = ObjectSchema({"metadata": aggregate_metadata}, ["metadata"], more=False)
@@ -53,7 +55,7 @@ class Aggregates:
             Action("remove_host", f"{rule}:remove_host", self.remove_host, 200, HOST),
             Action("set_metadata", f"{rule}:set_metadata", self.set_metadata, 200, METADATA),
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:index", self.list),
                 Route("POST", top, f"{rule}:create", self.create, 200, CREATE),
@@ -80,8 +82,8 @@ class Aggregates:
             "availability_zone": row["metadata"].get(hosts.ZONE_KEY),
             "hosts": row["hosts"],
             "metadata": row["metadata"],
-            "created_at": precise(row["created_us"]),
-            "updated_at": precise(row["updated_us"]),
+            "created_at": format_precise_time(row["created_us"]),
+            "updated_at": format_precise_time(row["updated_us"]),
             "deleted_at": None,
             "deleted": False,
         }
@@ -208,17 +210,17 @@ class Aggregates:
         call.allow()
         async with self._database.read() as db:
             await self._row(db, call)
-        raise not_built("Caching images on hosts: disks are read from the ring;")
+        raise not_implemented("Caching images on hosts: disks are read from the ring;")
 
 
 OLD_GROUP = ObjectSchema(
-    {"name": edged_name, "policies": array(choice(*POLICIES), least=1, most=1)},
+    {"name": trimmed_name, "policies": array(choice(*POLICIES), least=1, most=1)},
     ["name", "policies"],
     more=False,
 )
 NEW_GROUP = ObjectSchema(
     {
-        "name": edged_name,
+        "name": trimmed_name,
         "policy": choice(*POLICIES),
         "rules": ObjectSchema({"max_server_per_host": integer(1)}, more=False),
     },
@@ -241,7 +243,7 @@ class ServerGroups:
             "/os-server-groups/{group_id}",
             f"{API}os-server-groups",
         )
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:index", self.list),
                 Route("POST", top, f"{rule}:create", self.create, 200, GROUP),
@@ -319,7 +321,7 @@ class ServerGroups:
             "created_us": self._service.now_us(),
         }
         async with self._database.write() as db:
-            limits = await quotas.limits_of(db, row["project_id"])
+            limits = await quotas.get_limits(db, row["project_id"])
             used = await rows.count(db, GROUPS, GROUPS.c.project_id == row["project_id"])
             if 0 <= limits["server_groups"] <= used:
                 raise Fault(403, "Quota exceeded, too many server groups.")

@@ -11,13 +11,13 @@ from typing import Any
 from computed import states
 from computed.access import get_authorized_server
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
 from computed.create import block_device_mappings, nic_request
 from computed.create import request as create_request
 from computed.db import servers
 from computed.db.servers import ActionStart
-from computed.fault import absent
+from computed.fault import resource_not_found
 from computed.jobs import devices, hotplug
 from computed.service import Service
 from core.api.call import ApiRequest, ApiResponse
@@ -105,7 +105,7 @@ class VolumeAttachments:
     def routes(self) -> list[Route]:
         top = "/servers/{server_id}/os-volume_attachments"
         single, rule = f"{top}/{{volume_id}}", f"{API}os-volumes-attachments"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:index", self.list),
                 Route("POST", top, f"{rule}:create", self.attach, 200, ATTACH),
@@ -116,7 +116,7 @@ class VolumeAttachments:
         )
 
     async def _disks(self, db: Connection, row: Row) -> list[Row]:
-        disk_rows = await servers.disks_of(db, row["id"])
+        disk_rows = await servers.get_disks(db, row["id"])
         return [disk for disk in disk_rows if not disk["hidden"] and disk["volume_id"]]
 
     async def _disk(self, db: Connection, call: ApiRequest, row: Row) -> Row:
@@ -166,7 +166,7 @@ class VolumeAttachments:
                 f"Cannot 'attach_volume' instance {row['id']} while it is in vm_state "
                 f"{row['vm_state']}"
             )
-        disk_rows = await servers.disks_of(db, row["id"])
+        disk_rows = await servers.get_disks(db, row["id"])
         if any(disk["volume_id"] == fields["volumeId"] for disk in disk_rows):
             raise bad_request(
                 f"Invalid volume: volume {fields['volumeId']} is already attached to instance "
@@ -271,7 +271,7 @@ class Interfaces:
     def routes(self) -> list[Route]:
         top = "/servers/{server_id}/os-interface"
         single, rule = f"{top}/{{port_id}}", f"{API}os-attach-interfaces"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("POST", top, f"{rule}:create", self.attach, 200, PLUG),
@@ -283,8 +283,8 @@ class Interfaces:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            nics = await servers.nics_of(db, row["id"])
-            ports = await devices.ports_of(db, self._service, nics)
+            nics = await servers.get_nics(db, row["id"])
+            ports = await devices.get_ports(db, self._service, nics)
         rendered = [
             render_interface(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]
         ]
@@ -292,10 +292,10 @@ class Interfaces:
 
     async def _nic(self, db: Connection, call: ApiRequest, row: Row) -> Row:
         port_id = call.variables["port_id"]
-        for nic in await servers.nics_of(db, row["id"]):
+        for nic in await servers.get_nics(db, row["id"]):
             if nic["port_id"] == port_id:
                 return nic
-        raise absent("Port", port_id)
+        raise resource_not_found("Port", port_id)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
@@ -306,7 +306,7 @@ class Interfaces:
                     db, self._service.context(), nic["port_id"]
                 )
             except NotFound:
-                raise absent("Port", nic["port_id"]) from None
+                raise resource_not_found("Port", nic["port_id"]) from None
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
     async def attach(self, call: ApiRequest) -> dict[str, Any]:
@@ -323,7 +323,7 @@ class Interfaces:
             servers.check_unlocked(call, row)
             servers.check(row, "attach_interface")
             servers.check_placed(row)
-            nic_rows = await servers.nics_of(db, row["id"])
+            nic_rows = await servers.get_nics(db, row["id"])
             nic = await self._wanted(db, call, row, fields)
             nic |= {"server_id": row["id"], "position": len(nic_rows), "tag": fields.get("tag")}
             await rows.insert(db, servers.NICS, nic)
@@ -350,7 +350,7 @@ class Interfaces:
         requested_networks = [{"uuid": fields["net_id"]}] if fields.get("net_id") else None
         if requested_networks and fields.get("fixed_ips"):
             requested_networks[0]["fixed_ip"] = fields["fixed_ips"][0]["ip_address"]
-        resolved = await nic_request.nics_of(
+        resolved = await nic_request.resolve_nics(
             db,
             self._service,
             call,

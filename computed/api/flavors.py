@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from computed.access import is_admin
 from computed.api import listing
-from computed.api.paths import both, links
-from computed.api.schemas import INT_MAX, as_bool, edged_name, flag, integer, single_key_body
+from computed.api.paths import links, with_project_variants
+from computed.api.schemas import INT_MAX, as_bool, flag, integer, single_key_body, trimmed_name
 from computed.db import flavors
 from computed.service import Service
 from core.api.action import Action, Actions
@@ -71,7 +71,7 @@ def specs(value: Any, where: str) -> None:
 
 NEW = ObjectSchema(
     {
-        "name": edged_name,
+        "name": trimmed_name,
         "id": nullable(flavor_id),
         "ram": integer(1, INT_MAX),
         "vcpus": integer(1, INT_MAX),
@@ -156,7 +156,7 @@ class Flavors:
                 PROJECT,
             ),
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{API}flavors", self.list),
                 Route("GET", f"{top}/detail", f"{API}flavors", self.detail),
@@ -194,7 +194,7 @@ class Flavors:
         elif is_public is None:
             conditions.append(TABLE.c.public)
         elif is_public.lower() != "none":
-            conditions.append(TABLE.c.public == listing.truth(is_public, "is_public"))
+            conditions.append(TABLE.c.public == listing.parse_boolean(is_public, "is_public"))
         return conditions
 
     async def _page(self, call: ApiRequest) -> listing.Page:
@@ -207,7 +207,7 @@ class Flavors:
         order = [column.asc() if direction == "asc" else column.desc(), TABLE.c.id.asc()]
         statement = sa.select(TABLE).where(*self._conditions(call)).order_by(*order)
         async with self._database.read() as db:
-            return listing.cut(call, await rows.fetch_all(db, statement))
+            return listing.paginate(call, await rows.fetch_all(db, statement))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List flavors with their names and links."""

@@ -69,7 +69,7 @@ class ImageActions:
                     db, call, row, fields["name"]
                 )
                 metadata = {**metadata, **image_metadata}
-            image_id = await create_request.queued_image(
+            image_id = await create_request.create_queued_image(
                 db, self._service, call, row, fields["name"], metadata
             )
             doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
@@ -91,7 +91,7 @@ class ImageActions:
             Fault: 403 if the snapshot quota is exceeded.
         """
         try:
-            return await images.of_volumes(db, self._service, call, row, name_)
+            return await images.start_volume_snapshots(db, self._service, call, row, name_)
         except Refused as error:
             raise Fault(403, error.message) from None
 
@@ -108,7 +108,7 @@ class ImageActions:
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")
             quiesce.check_possible(row)
-            image_id = await create_request.queued_image(
+            image_id = await create_request.create_queued_image(
                 db, self._service, call, row, fields["name"], notes, kind="backup"
             )
             doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)

@@ -8,8 +8,8 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
-from computed.api.paths import both, links
-from computed.api.proxies import API, UNTIL, ProxyClient, checked
+from computed.api.paths import links, with_project_variants
+from computed.api.proxies import API, UNTIL, ProxyClient, body_or_fault
 from computed.api.schemas import metadata, single_key_body
 from computed.service import Service
 from core.api.call import ApiRequest
@@ -43,7 +43,7 @@ class ImageProxy:
             f"{single}/metadata/{{key}}",
             f"{API}image-metadata",
         )
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, rule, self.list),
                 Route("GET", f"{top}/detail", rule, self.detail),
@@ -51,7 +51,7 @@ class ImageProxy:
                 Route("DELETE", single, rule, self.delete, 204),
             ],
             until=UNTIL,
-        ) + both(
+        ) + with_project_variants(
             [
                 Route("GET", many, rule, self.metadata),
                 Route("POST", many, notes, self.add, 200, single_key_body("metadata", metadata)),
@@ -173,7 +173,7 @@ class ImageProxy:
             status, response_body = await self._service.apps.ask(
                 call, "PATCH", path, changes, content_type=PATCH
             )
-            checked(status, response_body, "Image")
+            body_or_fault(status, response_body, "Image")
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Merge items into the image's metadata."""

@@ -6,15 +6,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.access import get_authorized_server, get_visible_server, policy_target, visible
+from computed.access import get_authorized_server, get_visible_server, is_visible, policy_target
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import single_key_body
 from computed.api.server_view import host_id
 from computed.db import consoles, migration_records, servers
-from computed.fault import absent
+from computed.fault import resource_not_found
 from computed.service import Service
-from computed.times import precise
+from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
@@ -27,7 +27,7 @@ from core.sql.rows import Row
 
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS
-SHOWN_AT_ONCE = 200  # Records rendered before yielding to other tasks.
+RENDER_BATCH_SIZE = 200  # Records rendered before yielding to other tasks.
 CONSOLE = single_key_body(
     "remote_console",
     ObjectSchema(
@@ -52,7 +52,7 @@ class InstanceActions:
 
     def routes(self) -> list[Route]:
         top, rule = "/servers/{server_id}/os-instance-actions", f"{API}os-instance-actions"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("GET", f"{top}/{{request_id}}", f"{rule}:show", self.show),
@@ -65,8 +65,8 @@ class InstanceActions:
             return await get_authorized_server(db, call)
         call.absence_is_open = True
         row = await rows.by_id(db, servers.TABLE, call.variables["server_id"])
-        if row is None or not visible(call, row):
-            raise absent("Instance", call.variables["server_id"])
+        if row is None or not is_visible(call, row):
+            raise resource_not_found("Instance", call.variables["server_id"])
         call.allow(of=policy_target(row))
         return row
 
@@ -77,11 +77,11 @@ class InstanceActions:
             "message": row["message"],
             "project_id": row["project_id"],
             "request_id": row["request_id"],
-            "start_time": precise(row["start_us"]),
+            "start_time": format_precise_time(row["start_us"]),
             "user_id": row["user_id"],
         }
         if call.microversion >= (2, 58):
-            body["updated_at"] = precise(row["updated_us"])
+            body["updated_at"] = format_precise_time(row["updated_us"])
         return body
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -90,16 +90,20 @@ class InstanceActions:
         async with self._database.read() as db:
             row = await self._server(db, call)
             where = [ACTIONS.c.server_id == row["id"]]
-            where += listing.changed(ACTIONS.c.updated_us, dict(call.query.fields)) if paged else []
+            where += (
+                listing.change_time_conditions(ACTIONS.c.updated_us, dict(call.query.fields))
+                if paged
+                else []
+            )
             statement = sa.select(ACTIONS).where(*where).order_by(ACTIONS.c.start_us.desc())
             action_rows = await rows.fetch_all(db, statement)
         page = (
-            listing.cut(call, action_rows, "request_id")
+            listing.paginate(call, action_rows, "request_id")
             if paged
             else listing.Page(action_rows, more=False)
         )
         rendered = [
-            self._render(call, action) async for action in in_turns(page.rows, SHOWN_AT_ONCE)
+            self._render(call, action) async for action in in_turns(page.rows, RENDER_BATCH_SIZE)
         ]
         body: dict[str, Any] = {"instanceActions": rendered}
         return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
@@ -129,8 +133,8 @@ class InstanceActions:
     def _event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
         body = {
             "event": event["event"],
-            "start_time": precise(event["start_us"]),
-            "finish_time": precise(event["finish_us"]),
+            "start_time": format_precise_time(event["start_us"]),
+            "finish_time": format_precise_time(event["finish_us"]),
             "result": event["result"],
         }
         details = call.is_allowed(f"{API}os-instance-actions:events:details")
@@ -156,7 +160,7 @@ class Migrations:
         rule = f"{API}servers:migrations"
         top = "/servers/{server_id}/migrations"
         single = f"{top}/{{migration_id}}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/os-migrations", f"{API}os-migrations:index", self.list),
                 Route("GET", top, f"{rule}:index", self.of_server, since=(2, 23)),
@@ -179,7 +183,7 @@ class Migrations:
         call.allow()
         table, version = migration_records.TABLE, call.microversion
         where = (
-            listing.changed(table.c.updated_us, dict(call.query.fields))
+            listing.change_time_conditions(table.c.updated_us, dict(call.query.fields))
             if version >= (2, 59)
             else []
         )
@@ -202,7 +206,9 @@ class Migrations:
             migration_rows = await rows.fetch_all(db, statement)
         paged = version >= (2, 59)
         page = (
-            listing.cut(call, migration_rows) if paged else listing.Page(migration_rows, more=False)
+            listing.paginate(call, migration_rows)
+            if paged
+            else listing.Page(migration_rows, more=False)
         )
         body: dict[str, Any] = {
             "migrations": [self._render(call, migration) for migration in page.rows]
@@ -212,7 +218,7 @@ class Migrations:
     def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
         body = {
-            "created_at": precise(row["created_us"]),
+            "created_at": format_precise_time(row["created_us"]),
             "dest_compute": row["target"],
             "dest_host": None,
             "dest_node": row["target"],
@@ -223,7 +229,7 @@ class Migrations:
             "source_compute": row["source"],
             "source_node": row["source"],
             "status": row["status"],
-            "updated_at": precise(row["updated_us"]),
+            "updated_at": format_precise_time(row["updated_us"]),
         }
         if version >= (2, 23):
             body["migration_type"] = row["kind"]
@@ -271,7 +277,7 @@ class Consoles:
     def routes(self) -> list[Route]:
         rule = f"{API}os-remote-consoles"
         top, single = "/servers/{server_id}/remote-consoles", "/os-console-auth-tokens/{token}"
-        return both(
+        return with_project_variants(
             [
                 Route("POST", top, rule, self.open, 200, CONSOLE, since=(2, 6)),
                 Route("GET", single, f"{API}os-console-auth-tokens", self.token),
@@ -287,7 +293,7 @@ class Consoles:
     async def token(self, call: ApiRequest) -> dict[str, Any]:
         """Return the server, host and port that a console token gives access to."""
         call.allow()
-        row = await consoles.entry_of(self._service, call.variables["token"])
+        row = await consoles.get_by_token(self._service, call.variables["token"])
         if row is None:
             raise Fault(404, "Token not found")
         return {
@@ -300,12 +306,12 @@ class Consoles:
         }
 
 
-NIC_FACTS = tuple(
+NIC_DIAGNOSTICS = tuple(
     f"{way}_{counter}"
     for way in ("rx", "tx")
     for counter in ("octets", "errors", "drop", "packets", "rate")
 )
-DISK_FACTS = ("read_bytes", "read_requests", "write_bytes", "write_requests", "errors_count")
+DISK_DIAGNOSTICS = ("read_bytes", "read_requests", "write_bytes", "write_requests", "errors_count")
 
 
 def fill_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
@@ -319,13 +325,13 @@ def fill_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
 
     return {
         **reported,
-        "nic_details": filled("nic_details", ("mac_address", *NIC_FACTS)),
-        "disk_details": filled("disk_details", DISK_FACTS),
+        "nic_details": filled("nic_details", ("mac_address", *NIC_DIAGNOSTICS)),
+        "disk_details": filled("disk_details", DISK_DIAGNOSTICS),
         "cpu_details": filled("cpu_details", ("id", "time", "utilisation")),
     }
 
 
-class Facts:
+class Diagnostics:
     """Handlers for server diagnostics and topology."""
 
     def __init__(self, service: Service) -> None:
@@ -334,7 +340,7 @@ class Facts:
 
     def routes(self) -> list[Route]:
         top = "/servers/{server_id}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", f"{top}/diagnostics", f"{API}os-server-diagnostics", self.diagnostics),
                 Route(

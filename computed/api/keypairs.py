@@ -12,14 +12,14 @@ from typing import Any
 import sqlalchemy as sa
 
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import name as name_shape
 from computed.api.schemas import single_key_body
 from computed.db import hosts, quotas
 from computed.guest import keypairs
 from computed.service import Service
 from computed.tables import flavor as tables
-from computed.times import precise
+from computed.times import format_precise_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
@@ -48,7 +48,7 @@ OLD_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _-]*")
 NEW_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _@.-]*")
 
 
-def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the API representation of a key pair, without timestamps."""
     body: dict[str, Any] = {
         "name": row["name"],
@@ -69,7 +69,7 @@ class Keypairs:
 
     def routes(self) -> list[Route]:
         top, single = "/os-keypairs", "/os-keypairs/{keypair_name}"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{RULE}:index", self.list),
                 Route("POST", top, f"{RULE}:create", self.create, 200, CREATE),
@@ -105,8 +105,8 @@ class Keypairs:
             keypair_rows = await rows.fetch_all(db, statement)
         page = listing.Page(keypair_rows, more=False)
         if call.microversion >= (2, 35):
-            page = listing.cut(call, keypair_rows, "name")
-        rendered = [{"keypair": brief(call, row)} for row in page.rows]
+            page = listing.paginate(call, keypair_rows, "name")
+        rendered = [{"keypair": render_summary(call, row)} for row in page.rows]
         body: dict[str, Any] = {"keypairs": rendered}
         if call.microversion >= (2, 35):
             body |= listing.next_link(call, "keypairs_links", page, "name")
@@ -125,8 +125,8 @@ class Keypairs:
         read = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
         fingerprint = read(public)
         async with self._database.write() as db:
-            limits = await quotas.limits_of(db, call.identity.project_id)
-            if 0 <= limits["key_pairs"] <= await quotas.keypairs_of(db, user_id):
+            limits = await quotas.get_limits(db, call.identity.project_id)
+            if 0 <= limits["key_pairs"] <= await quotas.count_keypairs(db, user_id):
                 raise Fault(403, "Quota exceeded, too many key pairs.")
             same = (TABLE.c.user_id == user_id, TABLE.c.name == fields["name"])
             if await rows.count(db, TABLE, *same):
@@ -142,7 +142,7 @@ class Keypairs:
                 "created_us": self._service.now_us(),
             }
             await rows.insert(db, TABLE, row)
-        body = {**brief(call, row), "user_id": user_id}
+        body = {**render_summary(call, row), "user_id": user_id}
         if private:
             body["private_key"] = private
         return ApiResponse({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
@@ -171,10 +171,10 @@ class Keypairs:
         async with self._database.read() as db:
             row = await self._row(db, call)
         body = {
-            **brief(call, row),
+            **render_summary(call, row),
             "user_id": row["user_id"],
             "id": row["number"],
-            "created_at": precise(row["created_us"]),
+            "created_at": format_precise_time(row["created_us"]),
             "updated_at": None,
             "deleted": False,
             "deleted_at": None,

@@ -16,7 +16,7 @@ from computed.access import is_admin
 from computed.api.regex_filter import Pattern
 from computed.api.schemas import FALSE, TRUE
 from computed.db import servers
-from computed.times import end_of, parsed
+from computed.times import end_of, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.cooperative_yield import in_turns
@@ -26,7 +26,7 @@ from core.sql.rows import Row
 
 LIMIT_MAX = 1000
 NUMBER_MAX = 2**31 - 1
-TESTED_AT_ONCE = (
+FILTER_BATCH_SIZE = (
     # Rows tested before yielding to other tasks. The slowest pattern takes 0.1 ms per row.
     50
 )
@@ -81,7 +81,7 @@ EXACT = {
     "hostname": "hostname",
     "progress": "progress",
 }
-EVERYONES = {"reservation_id", "name", "status", "image", "flavor", "ip", "changes-since"}
+NON_ADMIN_FILTERS = {"reservation_id", "name", "status", "image", "flavor", "ip", "changes-since"}
 SINCE_83 = {
     "availability_zone",
     "config_drive",
@@ -95,7 +95,7 @@ SINCE_83 = {
     "progress",
     "user_id",
 }
-BY_ADDRESS = ("ip", "ip6")
+ADDRESS_FILTERS = ("ip", "ip6")
 PATTERNS = {"name": "name", "display_name": "name", "description": "description"}
 
 
@@ -126,7 +126,7 @@ def limit_of(call: ApiRequest) -> int:
     return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
 
 
-def cut(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page:
+def paginate(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page:
     """Return the requested page from rows that are already in memory.
 
     Raises:
@@ -157,7 +157,7 @@ def next_link(call: ApiRequest, name: str, page: Page, key: str = "id") -> dict[
     return {name: [{"rel": "next", "href": href}]}
 
 
-def truth(value: str, parameter: str) -> bool:
+def parse_boolean(value: str, parameter: str) -> bool:
     """Parse a boolean query parameter, or raise Fault 400."""
     if value in TRUE:
         return True
@@ -166,12 +166,12 @@ def truth(value: str, parameter: str) -> bool:
     raise bad_request(f"Invalid input for query parameters {parameter}. Value: {value[:80]}.")
 
 
-def fields_of(call: ApiRequest) -> dict[str, list[str]]:
+def allowed_filters(call: ApiRequest) -> dict[str, list[str]]:
     """Return the filters in the query that the caller may use, dropping the rest.
 
     Administrators may use every filter.
     """
-    allowed_ones = EVERYONES | {"all_tenants", "deleted"}
+    allowed_ones = NON_ADMIN_FILTERS | {"all_tenants", "deleted"}
     version = call.microversion
     if version >= (2, 5):
         allowed_ones |= {"ip6"}
@@ -206,7 +206,7 @@ def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.Column
             else:
                 clauses.append(TABLE.c[column].in_(values))
     if "locked" in fields:
-        clauses.append(TABLE.c.locked == truth(fields["locked"][-1], "locked"))
+        clauses.append(TABLE.c.locked == parse_boolean(fields["locked"][-1], "locked"))
     if "config_drive" in fields:
         clauses.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
     if "power_state" in fields:
@@ -214,10 +214,12 @@ def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.Column
             word for word, no in states.POWER_NUMBERS.items() if str(no) in fields["power_state"]
         ]
         clauses.append(TABLE.c.observed_power.in_(power_states))
-    return clauses + statuses(call, fields) + times(fields)
+    return clauses + status_condition(call, fields) + time_conditions(fields)
 
 
-def statuses(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def status_condition(
+    call: ApiRequest, fields: dict[str, list[str]]
+) -> list[sa.ColumnElement[bool]]:
     """Return the SQL condition for the `status` filter.
 
     Raises:
@@ -242,16 +244,20 @@ def statuses(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnEl
     return [sa.or_(*choices)] if choices else [sa.false()]
 
 
-def times(fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def time_conditions(fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions for `changes-since` and `changes-before` on servers.
 
     Raises:
         Fault: 400 if a timestamp is invalid.
     """
-    return changed(TABLE.c.updated_us, {name: values[-1] for name, values in fields.items()})
+    return change_time_conditions(
+        TABLE.c.updated_us, {name: values[-1] for name, values in fields.items()}
+    )
 
 
-def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.ColumnElement[bool]]:
+def change_time_conditions(
+    column: sa.Column[Any], fields: Mapping[str, str]
+) -> list[sa.ColumnElement[bool]]:
     """Return inclusive `changes-since` and `changes-before` conditions on `column`.
 
     Raises:
@@ -261,7 +267,7 @@ def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.Column
     bounds = {}
     for name in ("changes-since", "changes-before"):
         if name in fields:
-            us = parsed(fields[name])
+            us = parse_time(fields[name])
             if us is None:
                 raise bad_request(
                     f"Invalid input for query parameters {name}. Value: {fields[name][:80]}."
@@ -275,7 +281,9 @@ def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.Column
     return clauses
 
 
-def living(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def deletion_conditions(
+    call: ApiRequest, fields: dict[str, list[str]]
+) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions that include or exclude deleted servers.
 
     Deleted servers are listed for `changes-since` and `changes-before` queries, and for
@@ -290,14 +298,16 @@ def living(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElem
             raise Fault(403, "Only administrators may list deleted instances")
         return [TABLE.c.deleted_us > 0]
     if "deleted" in fields and is_admin(call):
-        deleted = truth(fields["deleted"][-1], "deleted")
+        deleted = parse_boolean(fields["deleted"][-1], "deleted")
         return [TABLE.c.deleted_us > 0 if deleted else TABLE.c.deleted_us == 0]
     if {"changes-since", "changes-before"} & fields.keys():
         return []
     return [TABLE.c.deleted_us == 0]
 
 
-def tests_of(fields: dict[str, list[str]]) -> tuple[list[str], list[Callable[[Row], bool]]]:
+def filter_predicates(
+    fields: dict[str, list[str]],
+) -> tuple[list[str], list[Callable[[Row], bool]]]:
     """Return the required columns and predicates for filters that SQL cannot apply."""
     tests: list[Callable[[Row], bool]] = []
     columns: list[str] = []
@@ -351,11 +361,11 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
     return order
 
 
-async def addressed(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[str]:
+async def find_servers_by_address(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[str]:
     """Return the IDs of servers with an address matching the `ip` or `ip6` filter."""
-    patterns = [(Pattern(fields[name][-1]), name) for name in BY_ADDRESS if name in fields]
+    patterns = [(Pattern(fields[name][-1]), name) for name in ADDRESS_FILTERS if name in fields]
     server_ids: set[str] = set()
-    async for row in in_turns(nics, TESTED_AT_ONCE):
+    async for row in in_turns(nics, FILTER_BATCH_SIZE):
         for address in row["addresses"]:
             six = ":" in address["addr"]
             if any(
@@ -367,12 +377,12 @@ async def addressed(nics: Sequence[Row], fields: dict[str, list[str]]) -> set[st
 
 
 # Skip the columns that no list displays, since a page may hold 1,000 servers.
-SHOWN = [
+DETAIL_COLUMNS = [
     column
     for column in TABLE.c
     if column.name not in {"files", "hints", "old_flavor", "commands", "rescue", "observed"}
 ]
-BRIEF = [TABLE.c.id, TABLE.c.name]
+SUMMARY_COLUMNS = [TABLE.c.id, TABLE.c.name]
 
 
 async def page_of_servers(
@@ -386,15 +396,15 @@ async def page_of_servers(
     Pattern filters run on rows already fetched, so a slow search does not hold a database
     connection.
     """
-    fields = fields_of(call)
-    columns, tests = tests_of(fields)
-    clauses = (*where, *living(call, fields), *conditions(call, fields))
+    fields = allowed_filters(call)
+    columns, tests = filter_predicates(fields)
+    clauses = (*where, *deletion_conditions(call, fields), *conditions(call, fields))
     statement = (
         sa.select(TABLE.c.id, *(TABLE.c[name] for name in columns))
         .where(*clauses)
         .order_by(*order_of(call))
     )
-    by_address = any(name in fields for name in BY_ADDRESS)
+    by_address = any(name in fields for name in ADDRESS_FILTERS)
     limit, marker = limit_of(call), call.query.get("marker")
     simple = not tests and not by_address and marker is None
     nics: list[Row] = []
@@ -404,10 +414,10 @@ async def page_of_servers(
             among = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
             columns_of_nics = (servers.NICS.c.server_id, servers.NICS.c.addresses)
             nics = await rows.fetch_all(db, sa.select(*columns_of_nics).where(among))
-    within = await addressed(nics, fields) if by_address else set()
+    within = await find_servers_by_address(nics, fields) if by_address else set()
     ids = [
         str(row["id"])
-        async for row in in_turns(candidates, TESTED_AT_ONCE if tests else LIMIT_MAX)
+        async for row in in_turns(candidates, FILTER_BATCH_SIZE if tests else LIMIT_MAX)
         if (not by_address or row["id"] in within) and all(test(row) for test in tests)
     ]
     if marker is not None:

@@ -11,7 +11,7 @@ from computed.api.server_schemas import DISK_CONFIG
 from computed.create import request as create_request
 from computed.db import claims, flavors, hosts, migration_records, quotas, servers
 from computed.db.servers import ActionStart
-from computed.fault import not_built
+from computed.fault import not_implemented
 from computed.scheduler import select_host
 from computed.service import Service
 from core.api.action import Action
@@ -45,7 +45,7 @@ LIVE = ObjectSchema(
 )
 
 
-class Moves:
+class MoveActions:
     """Handlers for the actions that move a server."""
 
     def __init__(self, service: Service) -> None:
@@ -80,7 +80,7 @@ class Moves:
             flavor_id = str(fields["flavorRef"]).rpartition("/")[2]
             if flavor_id == row["flavor_id"]:
                 raise bad_request("When resizing, instances must change flavor!")
-            flavor = await create_request.flavor_of(db, call, fields["flavorRef"])
+            flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
         if row["image_id"] and flavor["disk_gb"] < row["flavor"]["disk_gb"]:
             if flavor["disk_gb"] == 0:
                 raise bad_request("Resize to zero disk flavor is not allowed.")
@@ -164,7 +164,7 @@ class Moves:
 
     async def _open(self, db: Connection, row: Row) -> Row:
         """Return the migration awaiting confirmation or revert, or raise Fault 400."""
-        migration = await migration_records.finished_of(db, row["id"])
+        migration = await migration_records.get_unconfirmed(db, row["id"])
         if migration is None:
             raise bad_request("Instance has not been resized.")
         return migration
@@ -178,7 +178,7 @@ class Moves:
                 db, self._service, call, row["id"], "confirmResize", event="compute_confirm_resize"
             )
             await claims.release(db, self._service, move["id"])
-            await migration_records.change(db, self._service, move["id"], "confirmed")
+            await migration_records.set_status(db, self._service, move["id"], "confirmed")
             end = states.ACTIVE if row["power"] == "running" else states.STOPPED
             columns = {"vm_state": end, "old_flavor": None, "old_host": None}
             await servers.change(db, self._service, row["id"], **columns)
@@ -190,7 +190,7 @@ class Moves:
         async with self._database.write() as db:
             row = await self._row(db, call, "revertResize")
             move = await self._open(db, row)
-            await migration_records.change(db, self._service, move["id"], "reverting")
+            await migration_records.set_status(db, self._service, move["id"], "reverting")
             doing = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_S)
             await servers.begin(
                 db,
@@ -221,13 +221,16 @@ class Moves:
         self._service.wake()
         if version < (2, 14):
             return ApiResponse(
-                {"adminPass": fields.get("adminPass") or create_request.password(self._service)}
+                {
+                    "adminPass": fields.get("adminPass")
+                    or create_request.generate_password(self._service)
+                }
             )
         return ApiResponse(None, 200)
 
     async def _evacuate(self, db: Connection, call: ApiRequest, row: Row, host: str) -> None:
         old = await hosts.get_by_name(db, row["host"])
-        if old is not None and hosts.alive(self._service, old):
+        if old is not None and hosts.is_alive(self._service, old):
             raise bad_request(f"Compute service of {row['host']} is still in use.")
         if host and await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} not found.")
@@ -278,7 +281,9 @@ class Moves:
             image_id = ""
             if row["image_id"]:
                 name = f"{row['name']}-shelved"
-                image_id = await create_request.queued_image(db, self._service, call, row, name, {})
+                image_id = await create_request.create_queued_image(
+                    db, self._service, call, row, name, {}
+                )
             hints = {**row["hints"], "shelved_image": image_id}
             doing = ActionStart("shelve", "server.shelve", "shelving", MOVE_S)
             await servers.begin(
@@ -344,4 +349,4 @@ class Moves:
             if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {str(host)[:80]} could not be found.")
         servers.check_placed(row)
-        raise not_built("Live migration")
+        raise not_implemented("Live migration")

@@ -8,7 +8,7 @@ from computed.access import get_authorized_server
 from computed.api.schemas import any_address
 from computed.db import servers
 from computed.fault import error_message
-from computed.jobs.devices import ports_of
+from computed.jobs.devices import get_ports
 from computed.service import Service
 from core.api.action import Action
 from core.api.call import ApiRequest
@@ -60,7 +60,7 @@ class NetworkActions:
         if floating is None:
             raise Fault(404, "floating IP not found")
         async with self._database.read() as db:
-            nics = await servers.nics_of(db, row["id"])
+            nics = await servers.get_nics(db, row["id"])
         fixed_address = fields.get("fixed_address")
         for nic in nics:
             inside = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
@@ -83,7 +83,7 @@ class NetworkActions:
         if floating is None:
             raise Fault(404, "floating IP not found")
         async with self._database.read() as db:
-            ports = {nic["port_id"] for nic in await servers.nics_of(db, row["id"])}
+            ports = {nic["port_id"] for nic in await servers.get_nics(db, row["id"])}
         if floating.get("port_id") not in ports:
             raise conflict(f"Floating IP is not associated with instance {row['id']}")
         await self._update_floating_ip(call, floating, {"port_id": None})
@@ -121,8 +121,8 @@ class NetworkActions:
             group_id = await self._resolve_group_id(db, call, call.body[key]["name"])
             networks, service_context = self._service.networks, self._service.context()
             remaining_group_ids, was_associated = set[str](), False
-            nics = await servers.nics_of(db, row["id"])
-            for port in (await ports_of(db, self._service, nics)).values():
+            nics = await servers.get_nics(db, row["id"])
+            for port in (await get_ports(db, self._service, nics)).values():
                 if add and not port.addresses:
                     raise bad_request(
                         "Network requires port_security_enabled and subnet associated."

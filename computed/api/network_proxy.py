@@ -7,11 +7,11 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from computed.access import caller_project, get_authorized_server
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.proxies import API, UNTIL, ProxyClient
 from computed.api.schemas import single_key_body
 from computed.db import servers
-from computed.jobs.devices import ports_of
+from computed.jobs.devices import get_ports
 from computed.service import Service
 from core.api.body import decoded
 from core.api.call import ApiRequest
@@ -37,7 +37,7 @@ class NetworkProxy:
         groups, rules = "/os-security-groups", "/os-security-group-rules"
         floating = "/os-floating-ips"
         rule = f"{API}os-security-groups"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/os-networks", f"{API}os-networks:list", self.networks),
                 Route("GET", "/os-networks/{network_id}", f"{API}os-networks:show", self.network),
@@ -72,7 +72,7 @@ class NetworkProxy:
                 ),
             ],
             until=UNTIL,
-        ) + both(
+        ) + with_project_variants(
             [
                 Route(
                     "GET", "/servers/{server_id}/os-security-groups", f"{rule}:list", self.of_server
@@ -348,7 +348,7 @@ class NetworkProxy:
         client = self._authorized_client(call)
         async with self._service.database.read() as db:
             row = await get_authorized_server(db, call)
-            held_ports = await ports_of(db, self._service, await servers.nics_of(db, row["id"]))
+            held_ports = await get_ports(db, self._service, await servers.get_nics(db, row["id"]))
         ids = {group for port in held_ports.values() for group in port.group_ids}
         if not ids:
             return {"security_groups": []}

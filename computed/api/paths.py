@@ -18,20 +18,20 @@ from core.api.route import Handler, Route
 ROOT = "/v2.1"
 
 
-def both(routes: Iterable[Route], *, until: Version | None = None) -> list[Route]:
+def with_project_variants(routes: Iterable[Route], *, until: Version | None = None) -> list[Route]:
     """Return each route twice below `/v2.1`, with and without a project ID.
 
     The routes respond with 404 for microversions after `until`.
     """
     expanded = []
     for route in routes:
-        handler = within_project(route.handler, until)
+        handler = with_project_check(route.handler, until)
         expanded.append(route._replace(path=f"{ROOT}{route.path}", handler=handler))
         expanded.append(route._replace(path=f"{ROOT}/{{url_project}}{route.path}", handler=handler))
     return expanded
 
 
-def within_project(handler: Handler, until: Version | None) -> Handler:
+def with_project_check(handler: Handler, until: Version | None) -> Handler:
     """Wrap a handler with checks of the path's project and the microversion.
 
     The wrapper raises Fault 400 if the project differs from the token's, and Fault 404 for

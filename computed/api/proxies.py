@@ -29,15 +29,15 @@ class ProxyClient:
         status, response_body = await self._apps.ask(
             self._call, method, f"/network/v2.0{path}", body
         )
-        return checked(status, response_body, what)
+        return body_or_fault(status, response_body, what)
 
     async def image(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
         """Call the Image API and convert an error response to a Fault."""
         status, response_body = await self._apps.ask(self._call, method, f"/image/v2{path}", body)
-        return checked(status, response_body, what)
+        return body_or_fault(status, response_body, what)
 
 
-def checked(status: int, response_body: Any, label: str) -> Any:
+def body_or_fault(status: int, response_body: Any, label: str) -> Any:
     """Return the body of a successful response, or raise the corresponding Compute API Fault."""
     if status < 300:
         return response_body

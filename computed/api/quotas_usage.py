@@ -9,11 +9,11 @@ import sqlalchemy as sa
 
 from computed import states
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import as_bool, flag, number
 from computed.db import quotas, servers
 from computed.service import Service
-from computed.times import parsed, precise
+from computed.times import format_precise_time, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
@@ -41,7 +41,7 @@ COUNTED = (
 )
 
 
-def names_of(call: ApiRequest) -> list[str]:
+def quota_resource_names(call: ApiRequest) -> list[str]:
     """Return the quota resource names that exist in the request's microversion."""
     resource_names = list(quotas.DEFAULTS)
     if call.microversion < (2, 36):
@@ -61,7 +61,7 @@ class Quotas:
     def routes(self) -> list[Route]:
         single, rule = "/os-quota-sets/{target_id}", f"{API}os-quota-sets"
         top, classes = "/os-quota-class-sets/{class_name}", f"{API}os-quota-class-sets"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", single, f"{rule}:show", self.show),
                 Route("GET", f"{single}/detail", f"{rule}:detail", self.detail),
@@ -84,19 +84,24 @@ class Quotas:
         """Show the limits of a project, or of a user within the project."""
         target = self._target(call)
         async with self._database.read() as db:
-            limits = await quotas.limits_of(db, target, call.query.get("user_id") or "")
-        return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
+            limits = await quotas.get_limits(db, target, call.query.get("user_id") or "")
+        return {
+            "quota_set": {
+                "id": target,
+                **{name: limits[name] for name in quota_resource_names(call)},
+            }
+        }
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits together with current usage."""
         target = self._target(call)
         user_id = call.query.get("user_id") or ""
         async with self._database.read() as db:
-            limits = await quotas.limits_of(db, target, user_id)
-            used = await quotas.used_by(db, target, user_id)
+            limits = await quotas.get_limits(db, target, user_id)
+            used = await quotas.get_usage(db, target, user_id)
         details = {
             name: {"limit": limits[name], "in_use": used.get(name, 0), "reserved": 0}
-            for name in names_of(call)
+            for name in quota_resource_names(call)
         }
         return {"quota_set": {"id": target, **details}}
 
@@ -106,11 +111,16 @@ class Quotas:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
-        return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
+        return {
+            "quota_set": {
+                "id": target,
+                **{name: limits[name] for name in quota_resource_names(call)},
+            }
+        }
 
     def _limits(self, call: ApiRequest, fields: Row) -> dict[str, int]:
         limits = {}
-        allowed_keys = {*names_of(call), "force", "tenant_id", "id"}
+        allowed_keys = {*quota_resource_names(call), "force", "tenant_id", "id"}
         for name, value in fields.items():
             if name not in allowed_keys:
                 raise bad_request(
@@ -130,8 +140,8 @@ class Quotas:
         new_limits = self._limits(call, fields)
         force = as_bool(fields.get("force", False))
         async with self._database.write() as db:
-            used = await quotas.used_by(db, target, user_id)
-            above = await quotas.limits_of(db, target) if user_id else {}
+            used = await quotas.get_usage(db, target, user_id)
+            above = await quotas.get_limits(db, target) if user_id else {}
             for name, limit in new_limits.items():
                 if not force and 0 <= limit < used.get(name, 0):
                     raise bad_request(
@@ -145,8 +155,8 @@ class Quotas:
                     )
                 key = {"project_id": target, "user_id": user_id, "resource": name}
                 await self._put(db, quotas.TABLE, key, limit)
-            limits = await quotas.limits_of(db, target, user_id)
-        return {"quota_set": {name: limits[name] for name in names_of(call)}}
+            limits = await quotas.get_limits(db, target, user_id)
+        return {"quota_set": {name: limits[name] for name in quota_resource_names(call)}}
 
     async def _put(self, db: Connection, table: sa.Table, key: dict[str, str], limit: int) -> None:
         same = [table.c[name] == value for name, value in key.items()]
@@ -172,7 +182,7 @@ class Quotas:
         return {"quota_class_set": {"id": name, **self._of_class(call, limits)}}
 
     def _of_class(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
-        resource_names = names_of(call)
+        resource_names = quota_resource_names(call)
         if call.microversion < (2, 50):
             resource_names = [
                 resource for resource in resource_names if not resource.startswith("server_group")
@@ -199,7 +209,7 @@ class Limits:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        return both([Route("GET", "/limits", f"{API}limits", self.show)])
+        return with_project_variants([Route("GET", "/limits", f"{API}limits", self.show)])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         caller_project_id = call.identity.project_id
@@ -208,8 +218,8 @@ class Limits:
         if target is not None and target != caller_project_id:
             call.allow(f"{API}limits:other_project")
         async with self._database.read() as db:
-            limits = await quotas.limits_of(db, target or caller_project_id)
-            used = await quotas.used_by(db, target or caller_project_id)
+            limits = await quotas.get_limits(db, target or caller_project_id)
+            used = await quotas.get_usage(db, target or caller_project_id)
         absolute = {
             "maxTotalInstances": limits["instances"],
             "maxTotalCores": limits["cores"],
@@ -251,7 +261,7 @@ class Usage:
         top, rule = "/os-simple-tenant-usage", f"{API}os-simple-tenant-usage"
         audit = f"{API}os-instance-usage-audit-log"
         log = "/os-instance_usage_audit_log"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("GET", f"{top}/{{target_id}}", f"{rule}:show", self.show),
@@ -270,7 +280,7 @@ class Usage:
         bounds = []
         for name, default in (("start", now_us - 28 * DAY_US), ("end", now_us)):
             raw = call.query.get(name)
-            us = default if raw is None else parsed(raw)
+            us = default if raw is None else parse_time(raw)
             if us is None:
                 raise bad_request(f"datetime is in invalid format: {(raw or '')[:80]}")
             bounds.append(us)
@@ -307,8 +317,8 @@ class Usage:
             "memory_mb": flavor["ram_mb"],
             "local_gb": flavor["disk_gb"] + flavor["ephemeral_gb"],
             "vcpus": flavor["vcpus"],
-            "started_at": precise(row["launched_us"] or row["created_us"]),
-            "ended_at": precise(row["deleted_us"]) if row["deleted_us"] else None,
+            "started_at": format_precise_time(row["launched_us"] or row["created_us"]),
+            "ended_at": format_precise_time(row["deleted_us"]) if row["deleted_us"] else None,
             "state": "terminated"
             if row["deleted_us"]
             else states.status_of(row["vm_state"], None).lower(),
@@ -320,8 +330,8 @@ class Usage:
     ) -> dict[str, Any]:
         return {
             "tenant_id": target,
-            "start": precise(period[0]),
-            "stop": precise(period[1]),
+            "start": format_precise_time(period[0]),
+            "stop": format_precise_time(period[1]),
             "total_hours": sum(usage["hours"] for usage in usages),
             "total_local_gb_usage": sum(usage["hours"] * usage["local_gb"] for usage in usages),
             "total_memory_mb_usage": sum(usage["hours"] * usage["memory_mb"] for usage in usages),
@@ -334,7 +344,7 @@ class Usage:
         """Return a page of servers, regardless of project, and the next link (2.40)."""
         if call.microversion < (2, 40):
             return server_rows, {}
-        page = listing.cut(call, server_rows)
+        page = listing.paginate(call, server_rows)
         return page.rows, listing.next_link(call, key, page)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -381,7 +391,7 @@ class Usage:
     async def audit_before(self, call: ApiRequest) -> dict[str, Any]:
         """Return an empty audit log for the period before a given time."""
         call.allow()
-        us = parsed(call.variables["before"])
+        us = parse_time(call.variables["before"])
         if us is None:
             raise bad_request(f"Invalid timestamp for date {call.variables['before'][:80]}")
         return {"instance_usage_audit_log": self._log(us)}
@@ -395,8 +405,8 @@ class Usage:
             "num_hosts_not_run": 0,
             "num_hosts_running": 0,
             "overall_status": "ALL hosts done. 0 errors.",
-            "period_beginning": precise(until_us - 30 * DAY_US),
-            "period_ending": precise(until_us),
+            "period_beginning": format_precise_time(until_us - 30 * DAY_US),
+            "period_ending": format_precise_time(until_us),
             "total_errors": 0,
             "total_instances": 0,
         }

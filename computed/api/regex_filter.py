@@ -18,8 +18,8 @@ from core.api.fault import bad_request
 PATTERN_CHARS = 255
 # Maximum number of distinct classes, since each is tested against every new character.
 CLASSES_MAX = 16
-Fits = Callable[[str], bool]
-CLASSES: dict[str, Fits] = {
+CharPredicate = Callable[[str], bool]
+CLASSES: dict[str, CharPredicate] = {
     "d": lambda char: char.isdecimal(),
     "w": lambda char: char.isalnum() or char == "_",
     "s": lambda char: char.isspace(),
@@ -30,7 +30,7 @@ class _Atom(NamedTuple):
     """A pattern element that matches one character: a literal, or a class (`fits`)."""
 
     written: str
-    fits: Fits | None
+    fits: CharPredicate | None
     quantifier: str
 
 
@@ -51,7 +51,7 @@ class Pattern:
         self._chars: dict[str, int] = {}
         # Cache of masks per character, including class atoms.
         self._known: dict[str, int] = {}
-        classes: dict[str, tuple[Fits, int]] = {}
+        classes: dict[str, tuple[CharPredicate, int]] = {}
         for at, (written, predicate, quantifier) in enumerate(atoms):
             bit = 1 << at
             self._optional |= bit * (quantifier in {"*", "?"})
@@ -109,7 +109,7 @@ def _parse(text: str) -> list[_Atom]:
     return atoms
 
 
-def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
+def _parse_atom(text: str, at: int) -> tuple[CharPredicate | None, int]:
     """Return the predicate of the atom at `at` and the offset of the next atom.
 
     The predicate is None for a literal, which is the last character read.
@@ -128,7 +128,7 @@ def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
     return None, at + 1
 
 
-def _class(text: str, at: int) -> tuple[Fits, int]:
+def _class(text: str, at: int) -> tuple[CharPredicate, int]:
     end = text.find("]", at + 1)
     if end < 0:
         raise bad_request("The pattern has an unterminated character class.")

@@ -11,14 +11,14 @@ from computed.api.attachments import Interfaces, VolumeAttachments
 from computed.api.events import Events
 from computed.api.flavors import Flavors
 from computed.api.image_proxy import ImageProxy
-from computed.api.instance_actions import Consoles, Facts, InstanceActions, Migrations
+from computed.api.instance_actions import Consoles, Diagnostics, InstanceActions, Migrations
 from computed.api.keypairs import Keypairs
 from computed.api.network_proxy import NetworkProxy
 from computed.api.quotas_usage import Limits, Quotas, Usage
 from computed.api.server_actions import ServerActions
 from computed.api.server_metadata import Metadata, Password, Tags
 from computed.api.servers import Servers
-from computed.api.services_hypervisors import Hypervisors, OldHosts, Services, Zones
+from computed.api.services_hypervisors import Hypervisors, LegacyHosts, Services, Zones
 from computed.api.volume_proxy import VolumeProxy
 from computed.service import Service
 
@@ -34,12 +34,12 @@ RESOURCES: tuple[Callable[[Service], Any], ...] = (
     InstanceActions,
     Migrations,
     Consoles,
-    Facts,
+    Diagnostics,
     Flavors,
     Keypairs,
     Services,
     Hypervisors,
-    OldHosts,
+    LegacyHosts,
     Zones,
     Aggregates,
     ServerGroups,

@@ -72,14 +72,14 @@ def name(value: Any, where: str) -> None:
         raise invalid_field(where, value, "contains characters that are not allowed")
 
 
-def edged_name(value: Any, where: str) -> None:
+def trimmed_name(value: Any, where: str) -> None:
     """Validate a name that also has no leading or trailing whitespace."""
     name(value, where)
     if value != value.strip():
         raise invalid_field(where, value, "has leading or trailing whitespace")
 
 
-def described(value: Any, where: str) -> None:
+def description_text(value: Any, where: str) -> None:
     """Validate a description of up to 255 printable characters."""
     text(0, 255)(value, where)
     if not PRINTABLE.fullmatch(value):

@@ -12,18 +12,18 @@ from computed import states
 from computed.access import get_authorized_server, policy_target
 from computed.api import server_schemas
 from computed.api.image_actions import ImageActions
-from computed.api.move_actions import Moves
+from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import empty, integer
 from computed.api.server_view import view
-from computed.api.servers import begin_delete, plain
+from computed.api.servers import begin_delete, without_extension_fields
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
 from computed.db import consoles, servers
 from computed.db.servers import ActionStart
-from computed.fault import not_built
+from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
 from computed.jobs import images, move, power, rescue_rebuild
 from computed.jobs.devices import rename_ports
@@ -107,8 +107,10 @@ class ServerActions:
         ]
         actions += ImageActions(self._service).actions()
         actions += NetworkActions(self._service).actions()
-        actions += Moves(self._service).actions()
-        return both([Actions("POST", "/servers/{server_id}/action", actions).route])
+        actions += MoveActions(self._service).actions()
+        return with_project_variants(
+            [Actions("POST", "/servers/{server_id}/action", actions).route]
+        )
 
     async def _row(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
         row = await get_authorized_server(db, call)
@@ -190,14 +192,14 @@ class ServerActions:
         fields = call.body["rescue"] or {}
         async with self._database.write() as db:
             row = await self._rescue(db, call, fields)
-            password = fields.get("adminPass") or create_request.password(self._service)
+            password = fields.get("adminPass") or create_request.generate_password(self._service)
             await drive_secrets.store(db, self._service, row, rescue_pass=password)
         self._service.wake()
         return {"adminPass": password}
 
     async def _rescue(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
         row = await self._row(db, call)
-        disks = await servers.disks_of(db, row["id"])
+        disks = await servers.get_disks(db, row["id"])
         servers.check(row, "rescue")
         servers.check_placed(row)
         reference = fields.get("rescue_image_ref") or row["image_id"]
@@ -205,14 +207,14 @@ class ServerActions:
             raise bad_request("Cannot rescue a volume-backed instance")
         if not reference:
             raise bad_request("To rescue a volume-backed server, specify a rescue image.")
-        image = await create_request.disk_image_of(db, self._service, call, reference)
+        image = await create_request.get_disk_image(db, self._service, call, reference)
         room_gb = max(
             [
                 row["flavor"]["disk_gb"],
                 *(server_disk["size_gb"] for server_disk in disks if not server_disk["boot_index"]),
             ]
         )
-        disk = create_request.root_of(self._service, image, {"disk_gb": 0}, room_gb)
+        disk = create_request.root_disk_row(self._service, image, {"disk_gb": 0}, room_gb)
         create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
         used_devices = {server_disk["device"] for server_disk in disks}
         disk |= {
@@ -240,21 +242,23 @@ class ServerActions:
         """Rebuild the server with a new root disk from an image."""
         fields = call.body["rebuild"]
         versions = server_schemas.REBUILD_VERSIONS
-        validators, version = server_schemas.REBUILT, call.microversion
-        server_schemas.fit(fields, validators, version, versions=versions, required=("imageRef",))
+        validators, version = server_schemas.REBUILD_FIELDS, call.microversion
+        server_schemas.validate_fields(
+            fields, validators, version, versions=versions, required=("imageRef",)
+        )
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "rebuild")
             servers.check_placed(row)
-            image = await create_request.disk_image_of(db, self._service, call, fields["imageRef"])
+            image = await create_request.get_disk_image(db, self._service, call, fields["imageRef"])
             has_local_root = bool(
                 row["image_id"]
             )  # Otherwise the server boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)
             again = has_local_root or await self._reimaged(db, call, row, image.id)
             room_gb = 0 if has_local_root else image.min_disk  # A user's volume may have any size.
-            fresh = create_request.root_of(self._service, image, row["flavor"], room_gb)
-            disk_rows = await servers.disks_of(db, row["id"])
+            fresh = create_request.root_disk_row(self._service, image, row["flavor"], room_gb)
+            disk_rows = await servers.get_disks(db, row["id"])
             others = [disk for disk in disk_rows if disk["boot_index"] != 0]
             create_request.check_buses(
                 image.properties, [*others, fresh] if has_local_root else disk_rows
@@ -278,12 +282,12 @@ class ServerActions:
             doing = ActionStart("rebuild", work, "rebuilding")
             await servers.begin(db, self._service, call, row, doing, columns, **job_params)
             await rename_ports(db, self._service, row, columns.get("hostname"))
-            password = fields.get("adminPass") or create_request.password(self._service)
+            password = fields.get("adminPass") or create_request.generate_password(self._service)
             await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
             body = await view(db, self._service, call, row)
         self._service.wake()
-        body = as_rebuilt(version, row, body)
+        body = render_rebuild_response(version, row, body)
         body["adminPass"] = password
         return ApiResponse({"server": body}, headers=(("Location", body["links"][0]["href"]),))
 
@@ -296,7 +300,7 @@ class ServerActions:
         Raises:
             Fault: 400 if the image cannot be used, or 409 if there is no root volume.
         """
-        disks = await servers.disks_of(db, row["id"])
+        disks = await servers.get_disks(db, row["id"])
         root = next((disk for disk in disks if disk["boot_index"] == 0), None)
         if root is None:
             raise conflict(f"Cannot 'rebuild' instance {row['id']}: it has no root device volume")
@@ -332,7 +336,7 @@ class ServerActions:
             if key in fields:
                 columns[column] = fields[key]
         if "key_name" in fields:
-            pair = await transaction.keypair_of(db, call, fields["key_name"])
+            pair = await transaction.get_keypair(db, call, fields["key_name"])
             columns["key_name"] = pair["name"] if pair else None
             columns["key_data"] = pair["public_key"] if pair else None
         if "personality" in fields:
@@ -365,7 +369,7 @@ class ServerActions:
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
             columns = await rescue_rebuild.image_of_disk(db, row)
-            await images.end_jobs(db, self._service, row["id"], "server.")
+            await images.cancel_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":
                 await servers.add_job(db, self._service, call, "server.scrub", row["id"])
             else:
@@ -384,10 +388,10 @@ class ServerActions:
 
         Also delete the shelved image if the server is still on a host.
         """
-        await move.end_moves(db, self._service, row)
+        await move.fail_open_migrations(db, self._service, row)
         if row["host"] and row["hints"].get("shelved_image"):
             await self._service.images.delete(db, row["hints"]["shelved_image"])
-        for disk in await servers.disks_of(db, row["id"]):
+        for disk in await servers.get_disks(db, row["id"]):
             if rescue_rebuild.is_left_over(disk, row):
                 job_params = {"disk_id": disk["id"]}
                 await servers.add_job(db, self._service, call, "disk.drop", row["id"], **job_params)
@@ -425,7 +429,7 @@ class ServerActions:
             raise bad_request("There is no such action: trigger_crash_dump")
         async with self._database.read() as db:
             servers.check(await self._row(db, call), "trigger_crash_dump")
-        raise not_built("trigger_crash_dump")
+        raise not_implemented("trigger_crash_dump")
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
         """Return the last lines of the server's serial console output."""
@@ -450,7 +454,7 @@ class ServerActions:
         return {"console": {"type": kind, "url": url}}
 
 
-def as_rebuilt(version: Version, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+def render_rebuild_response(version: Version, row: Row, body: dict[str, Any]) -> dict[str, Any]:
     """Reduce a server representation to the fields of a rebuild response. This function is pure."""
     if version < (2, 75):
         body = {k: v for k, v in body.items() if not k.startswith("OS-") or "DCF" in k}
@@ -461,7 +465,9 @@ def as_rebuilt(version: Version, row: Row, body: dict[str, Any]) -> dict[str, An
             "os-extended-volumes:volumes_attached",
         ):
             body.pop(key, None)
-        body["addresses"] = {net: plain(entries) for net, entries in body["addresses"].items()}
+        body["addresses"] = {
+            net: without_extension_fields(entries) for net, entries in body["addresses"].items()
+        }
         if version < (2, 54):
             body.pop("key_name", None)
     if version >= (2, 57):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from computed.access import get_authorized_server
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import TAG_CHARS, metadata, single_key_body, tag
 from computed.db import quotas, servers
 from computed.service import Service
@@ -32,7 +32,7 @@ class Metadata:
     def routes(self) -> list[Route]:
         top = "/servers/{server_id}/metadata"
         single, rule = f"{top}/{{key}}", f"{API}server-metadata"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:index", self.list),
                 Route("POST", top, f"{rule}:create", self.add, 200, MANY),
@@ -110,7 +110,7 @@ class Tags:
     def routes(self) -> list[Route]:
         top, single = "/servers/{server_id}/tags", "/servers/{server_id}/tags/{tag}"
         rule, since = f"{API}os-server-tags", (2, 26)
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:index", self.list, since=since),
                 Route("PUT", top, f"{rule}:update_all", self.replace, 200, TAGS, since=since),
@@ -184,7 +184,7 @@ class Password:
 
     def routes(self) -> list[Route]:
         top, rule = "/servers/{server_id}/os-server-password", f"{API}os-server-password"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:show", self.show),
                 Route("DELETE", top, f"{rule}:clear", self.clear, 204),

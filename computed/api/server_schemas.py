@@ -8,16 +8,16 @@ from computed.api.schemas import (
     address,
     any_address,
     base64_text,
-    described,
-    edged_name,
+    description_text,
     flag,
     integer,
     metadata,
     name,
     tag,
+    trimmed_name,
     uuid,
 )
-from computed.fault import not_built
+from computed.fault import not_implemented
 from core.api.fault import bad_request
 from core.api.microversion import Version
 from core.api.schema import (
@@ -77,11 +77,11 @@ NETWORK = ObjectSchema(
     more=False,
 )
 FILE = ObjectSchema({"path": text(), "contents": base64_text(1 << 20)}, ["path"], more=False)
-HEEDED = {"group": uuid, "different_host": any_value, "same_host": any_value}
-HINTS = ObjectSchema(HEEDED, more=False)
+SUPPORTED_HINTS = {"group": uuid, "different_host": any_value, "same_host": any_value}
+HINTS = ObjectSchema(SUPPORTED_HINTS, more=False)
 # Hints internal to the scheduler are not accepted from users (CVE-2026-46448).
 HINTS_RESERVED = ("_", "source_node", "requested_destination", "shelved_image")
-HINTS_NOT_BUILT = frozenset(
+UNSUPPORTED_HINTS = frozenset(
     {"query", "target_cell", "different_cell", "build_near_host_ip", "cidr"}
 )
 
@@ -96,10 +96,12 @@ def hints(value: dict[str, Any], where: str) -> dict[str, Any]:
         Fault: 400 for an invalid or reserved hint, or 501 for an unimplemented one.
     """
     for key in value:
-        if key in HINTS_NOT_BUILT:
-            raise not_built(f"The scheduler hint {key}")
+        if key in UNSUPPORTED_HINTS:
+            raise not_implemented(f"The scheduler hint {key}")
     value = {
-        key: hint for key, hint in value.items() if key in HEEDED or key.startswith(HINTS_RESERVED)
+        key: hint
+        for key, hint in value.items()
+        if key in SUPPORTED_HINTS or key.startswith(HINTS_RESERVED)
     }
     HINTS(value, where)
     for key in ("same_host", "different_host"):
@@ -111,7 +113,7 @@ def hints(value: dict[str, Any], where: str) -> dict[str, Any]:
 def networks(value: Any, where: str) -> None:
     """Validate a list of networks, or the string `auto` or `none`.
 
-    The strings require microversion 2.37, which `fit` checks.
+    The strings require microversion 2.37, which `validate_fields` checks.
     """
     if isinstance(value, str) and value in {"auto", "none"}:
         return
@@ -141,7 +143,7 @@ def _flavor(value: Any, where: str) -> None:
 
 
 COMMON: dict[str, Check] = {
-    "name": edged_name,
+    "name": trimmed_name,
     "metadata": metadata,
     "OS-DCF:diskConfig": DISK_CONFIG,
     "accessIPv4": address(4),
@@ -149,12 +151,12 @@ COMMON: dict[str, Check] = {
     "adminPass": text(0, 255),
     "personality": array(FILE),
     "user_data": base64_text(USER_DATA_CHARS),
-    "description": nullable(described),
+    "description": nullable(description_text),
     "key_name": name,
     "trusted_image_certificates": nullable(array(text(1, 255), least=1, most=50)),
     "hostname": HOSTNAME,
 }
-CREATED: dict[str, Check] = {
+CREATE_FIELDS: dict[str, Check] = {
     **COMMON,
     "imageRef": _image,
     "flavorRef": _flavor,
@@ -183,7 +185,7 @@ VERSIONS: dict[str, tuple[Version, Version]] = {
     "hostname": ((2, 90), (9, 0)),
     "personality": ((2, 1), (2, 57)),
 }
-REBUILT: dict[str, Check] = {
+REBUILD_FIELDS: dict[str, Check] = {
     **COMMON,
     "imageRef": _image,
     "preserve_ephemeral": flag,
@@ -202,7 +204,7 @@ UPDATED: dict[str, Check] = {
 UPDATED_LOCALLY: dict[str, Check] = {**UPDATED, "user_data": nullable(base64_text(USER_DATA_CHARS))}
 
 
-def fit(
+def validate_fields(
     fields: dict[str, Any],
     validators: dict[str, Check],
     version: Version,
@@ -217,7 +219,7 @@ def fit(
         if key not in versions or versions[key][0] <= version < versions[key][1]
     }
     if version >= (2, 63) and fields.get("trusted_image_certificates"):
-        raise not_built("Certificate-based image validation")
+        raise not_implemented("Certificate-based image validation")
     if version >= (2, 94) and "hostname" in active_validators:
         active_validators["hostname"] = FULL_HOSTNAME
     if version < (2, 37) and isinstance(fields.get("networks"), str):

@@ -11,7 +11,7 @@ from computed import states
 from computed.api.paths import bookmark, links
 from computed.db import hosts, servers
 from computed.service import Service
-from computed.times import instant, precise
+from computed.times import format_precise_time, format_time
 from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
@@ -33,7 +33,7 @@ class Context(NamedTuple):
     specs: bool
 
 
-async def context_of(
+async def load_context(
     db: Connection, service: Service, call: ApiRequest, server_rows: Sequence[Row]
 ) -> Context:
     """Load the data needed to render the given servers."""
@@ -41,9 +41,9 @@ async def context_of(
     nics: dict[str, list[Row]] = defaultdict(list)
     ids = [row["id"] for row in server_rows]
     if ids:
-        for row in await servers.disks_of(db, *ids):
+        for row in await servers.get_disks(db, *ids):
             disks[row["server_id"]].append(row)
-        for row in await servers.interfaces_of(db, service, *ids):
+        for row in await servers.get_interfaces(db, service, *ids):
             nics[row["server_id"]].append(row)
     port_ids = {
         nic["port_id"] for server_nics in nics.values() for nic in server_nics if nic["port_id"]
@@ -52,9 +52,11 @@ async def context_of(
     caller_target = {"project_id": call.identity.project_id}
     statuses: dict[str, str] = {}
     if call.microversion >= (2, 16) and call.is_allowed("os_compute_api:servers:show:host_status"):
-        for row in await hosts.signs(db):
+        for row in await hosts.list_liveness(db):
             up = (
-                "UP" if hosts.alive(service, row) else ("DOWN" if row["forced_down"] else "UNKNOWN")
+                "UP"
+                if hosts.is_alive(service, row)
+                else ("DOWN" if row["forced_down"] else "UNKNOWN")
             )
             statuses[row["name"]] = "MAINTENANCE" if row["disabled"] else up
     return Context(
@@ -68,7 +70,7 @@ async def context_of(
     )
 
 
-def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
+def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the summary representation of a server, used in lists without details."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "servers", row["id"])}
 
@@ -139,7 +141,9 @@ def render_attached_volumes(call: ApiRequest, disks: Sequence[Row]) -> list[dict
     return attached
 
 
-def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -> dict[str, Any]:
+def render_detail(
+    call: ApiRequest, row: Row, context: Context, *, single: bool = True
+) -> dict[str, Any]:
     """Return the detailed representation of a server.
 
     Pass `single=False` for list entries, which omit `server_groups`.
@@ -159,8 +163,8 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "flavor": render_embedded_flavor(
             call, row["flavor"], specs=context.specs and version >= (2, 47)
         ),
-        "created": instant(row["created_us"]),
-        "updated": instant(row["updated_us"]),
+        "created": format_time(row["created_us"]),
+        "updated": format_time(row["updated_us"]),
         "addresses": addresses(nics),
         "accessIPv4": row["access_ipv4"] or "",
         "accessIPv6": row["access_ipv6"] or "",
@@ -169,8 +173,8 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
         "OS-EXT-AZ:availability_zone": row["availability_zone"] if row["host"] else "",
         "config_drive": "True" if row["config_drive"] else "",
         "key_name": row["key_name"],
-        "OS-SRV-USG:launched_at": precise(row["launched_us"]),
-        "OS-SRV-USG:terminated_at": precise(row["terminated_us"]),
+        "OS-SRV-USG:launched_at": format_precise_time(row["launched_us"]),
+        "OS-SRV-USG:terminated_at": format_precise_time(row["terminated_us"]),
         "OS-EXT-STS:task_state": row["task_state"],
         "OS-EXT-STS:vm_state": row["vm_state"],
         "OS-EXT-STS:power_state": states.POWER_NUMBERS[row["observed_power"]],
@@ -184,8 +188,8 @@ def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -
     if groups:
         body["security_groups"] = [{"name": name} for name in groups]
     if context.admin:
-        body |= for_admins(call, row)
-    body |= by_version(call, row, context)
+        body |= admin_fields(call, row)
+    body |= microversion_fields(call, row, context)
     if single and version >= (2, 71):
         body["server_groups"] = [row["group_id"]] if row["group_id"] else []
     return body
@@ -206,12 +210,12 @@ def render_fault(fault: Row) -> dict[str, Any]:
     """Return the `fault` field, which explains why a server is in error."""
     return {
         "code": fault["code"],
-        "created": instant(fault["created_us"]),
+        "created": format_time(fault["created_us"]),
         "message": fault["message"],
     }
 
 
-def for_admins(call: ApiRequest, row: Row) -> dict[str, Any]:
+def admin_fields(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the admin-only attributes, such as the host and the instance name."""
     attributes: dict[str, Any] = {
         f"{ATTRIBUTE}host": row["host"],
@@ -231,7 +235,7 @@ def for_admins(call: ApiRequest, row: Row) -> dict[str, Any]:
     return attributes
 
 
-def by_version(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def microversion_fields(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """Return the fields that were added in later microversions."""
     version = call.microversion
     body: dict[str, Any] = {}
@@ -256,7 +260,7 @@ def by_version(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
 
 async def view(db: Connection, service: Service, call: ApiRequest, row: Row) -> dict[str, Any]:
     """Load the related data of one server and return its detailed representation."""
-    return full(call, row, await context_of(db, service, call, [row]))
+    return render_detail(call, row, await load_context(db, service, call, [row]))
 
 
 async def reread(db: Connection, row: Row) -> Row:

@@ -9,13 +9,13 @@ from typing import Any
 import sqlalchemy as sa
 
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import as_bool, flag
 from computed.db import hosts, servers
-from computed.fault import not_built
+from computed.fault import not_implemented
 from computed.scheduler import filters
 from computed.service import ZONE, Service
-from computed.times import precise
+from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
@@ -74,13 +74,13 @@ class Services:
             Route("PUT", f"{top}/{verb}", f"{rule}:update", self.old_update, 200, UPDATE)
             for verb in ("enable", "disable", "disable-log-reason", "force-down")
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("PUT", single, f"{rule}:update", self.update, 200, UPDATE, since=(2, 53)),
                 Route("DELETE", single, f"{rule}:delete", self.delete, 204),
             ]
-        ) + both(old, until=(2, 52))
+        ) + with_project_variants(old, until=(2, 52))
 
     def _render(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
         version = call.microversion
@@ -92,7 +92,7 @@ class Services:
             "id": row["service_id"] if new else row["number"],
             "state": row["state"],
             "status": "disabled" if row["disabled"] else "enabled",
-            "updated_at": precise(row["heartbeat_us"]),
+            "updated_at": format_precise_time(row["heartbeat_us"]),
             "zone": zone,
         }
         if version >= (2, 11):
@@ -119,7 +119,7 @@ class Services:
         return control_services
 
     def _compute(self, row: Row) -> Row:
-        state = "up" if hosts.alive(self._service, row) else "down"
+        state = "up" if hosts.is_alive(self._service, row) else "down"
         return {**row, "binary": BINARY, "state": state}
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -127,7 +127,7 @@ class Services:
         call.allow()
         async with self._database.read() as db:
             aggregates = await hosts.aggregates(db)
-            compute_services = [self._compute(row) for row in await hosts.everyone(db)]
+            compute_services = [self._compute(row) for row in await hosts.list_all(db)]
         entries = [(row, "internal") for row in self._control()]
         entries += [(row, hosts.zone_of(aggregates, row["name"])) for row in compute_services]
         for name, column in (("host", "name"), ("binary", "binary")):
@@ -209,12 +209,12 @@ class Services:
         call.allow()
         service_id, table = call.variables["service_id"], hosts.TABLE
         async with self._database.write() as db:
-            for row in await hosts.everyone(db):
+            for row in await hosts.list_all(db):
                 if service_id in {row["service_id"], str(row["number"])}:
                     break
             else:
                 raise Fault(404, f"Service {service_id[:80]} could not be found.")
-            if await servers.of_host(db, row["name"]):
+            if await servers.list_on_host(db, row["name"]):
                 raise Fault(409, "Unable to delete compute service that is hosting instances.")
             back = servers.TABLE.c.old_host == row["name"], servers.TABLE.c.deleted_us == 0
             if await rows.count(db, servers.TABLE, *back):
@@ -222,7 +222,7 @@ class Services:
                     409, "Unable to delete compute service that has in-progress migrations."
                 )
             await rows.delete(db, table, table.c.id == row["id"])
-            await hosts.forget(db, row)
+            await hosts.delete_provider(db, row)
 
 
 class Hypervisors:
@@ -236,21 +236,21 @@ class Hypervisors:
         top, rule = "/os-hypervisors", f"{API}os-hypervisors"
         single = f"{top}/{{hypervisor_id}}"
         return [
-            *both(
+            *with_project_variants(
                 [
                     Route("GET", top, f"{rule}:list", self.list),
                     Route("GET", f"{top}/detail", f"{rule}:list-detail", self.detail),
                     Route("GET", single, f"{rule}:show", self.show),
                 ]
             ),
-            *both(
+            *with_project_variants(
                 [
                     Route("GET", f"{top}/statistics", f"{rule}:statistics", self.statistics),
                     Route("GET", f"{single}/uptime", f"{rule}:uptime", self.uptime),
                 ],
                 until=(2, 87),
             ),
-            *both(
+            *with_project_variants(
                 [
                     Route("GET", f"{single}/search", f"{rule}:search", self.search),
                     Route("GET", f"{single}/servers", f"{rule}:servers", self.servers),
@@ -263,7 +263,7 @@ class Hypervisors:
         return {
             "id": row["id"] if call.microversion >= (2, 53) else row["number"],
             "hypervisor_hostname": row["name"],
-            "state": "up" if hosts.alive(self._service, row) else "down",
+            "state": "up" if hosts.is_alive(self._service, row) else "down",
             "status": "disabled" if row["disabled"] else "enabled",
         }
 
@@ -288,7 +288,7 @@ class Hypervisors:
     async def _sizes(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """Return the capacity and usage fields, which exist up to microversion 2.87."""
         usage = await hosts.usage(db, row["id"])
-        count = len(await servers.of_host(db, row["name"]))
+        count = len(await servers.list_on_host(db, row["name"]))
 
         def of(name: str, field: str) -> int:
             return int(usage[name][field]) if name in usage else 0
@@ -311,7 +311,7 @@ class Hypervisors:
         }
 
     async def _page(self, db: Connection, call: ApiRequest) -> listing.Page:
-        host_rows = await hosts.everyone(db)
+        host_rows = await hosts.list_all(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
             host_rows = [row for row in host_rows if pattern in row["name"]]
@@ -319,7 +319,7 @@ class Hypervisors:
                 raise Fault(404, f"No hypervisor matching '{pattern[:80]}' could be found.")
         if call.microversion >= (2, 33):
             key = "id" if call.microversion >= (2, 53) else "number"
-            return listing.cut(call, host_rows, key)
+            return listing.paginate(call, host_rows, key)
         return listing.Page(host_rows, more=False)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -344,7 +344,7 @@ class Hypervisors:
         """Add the hypervisor's servers to `body` if `with_servers` is set (2.53)."""
         if call.microversion < (2, 53) or not as_bool(call.query.get("with_servers") or "false"):
             return body
-        server_rows = await servers.of_host(db, body["hypervisor_hostname"])
+        server_rows = await servers.list_on_host(db, body["hypervisor_hostname"])
         if server_rows or call.microversion >= (2, 75):
             body["servers"] = [
                 {"uuid": server["id"], "name": f"instance-{server['number']:08x}"}
@@ -368,7 +368,7 @@ class Hypervisors:
         key = "id" if call.microversion >= (2, 53) else "number"
         if key == "id" and len(hypervisor_id.replace("-", "")) != 32:
             raise bad_request(f"Invalid uuid {hypervisor_id[:80]}")
-        for row in await hosts.everyone(db):
+        for row in await hosts.list_all(db):
             if str(row[key]) == hypervisor_id:
                 return row
         raise Fault(404, f"Hypervisor with ID '{hypervisor_id[:80]}' could not be found.")
@@ -384,7 +384,7 @@ class Hypervisors:
         call.allow()
         async with self._database.read() as db:
             row = await self._row(db, call)
-        if not hosts.alive(self._service, row):
+        if not hosts.is_alive(self._service, row):
             raise bad_request("The host is down.")
         return {"hypervisor": {**self._brief(call, row), "uptime": ""}}
 
@@ -392,13 +392,13 @@ class Hypervisors:
         """Return capacity and usage totals over all hypervisors."""
         call.allow()
         async with self._database.read() as db:
-            host_sizes = [await self._sizes(db, call, row) for row in await hosts.everyone(db)]
+            host_sizes = [await self._sizes(db, call, row) for row in await hosts.list_all(db)]
         totals = {name: sum(sizes[name] for sizes in host_sizes) for name in TOTALS}
         return {"hypervisor_statistics": {**totals, "count": len(host_sizes)}}
 
     async def _matching(self, db: Connection, call: ApiRequest) -> Sequence[Row]:
         substring = call.variables["hypervisor_id"]
-        host_rows = [row for row in await hosts.everyone(db) if substring in row["name"]]
+        host_rows = [row for row in await hosts.list_all(db) if substring in row["name"]]
         if not host_rows:
             raise Fault(404, f"No hypervisor matching '{substring[:80]}' could be found.")
         return host_rows
@@ -417,7 +417,7 @@ class Hypervisors:
         async with self._database.read() as db:
             for row in await self._matching(db, call):
                 body = self._brief(call, row)
-                server_rows = await servers.of_host(db, row["name"])
+                server_rows = await servers.list_on_host(db, row["name"])
                 if server_rows:
                     body["servers"] = [
                         {"uuid": server["id"], "name": f"instance-{server['number']:08x}"}
@@ -427,7 +427,7 @@ class Hypervisors:
         return {"hypervisors": rendered}
 
 
-class OldHosts:
+class LegacyHosts:
     """Handlers for the legacy `/os-hosts` API, available up to microversion 2.42."""
 
     def __init__(self, service: Service) -> None:
@@ -441,7 +441,7 @@ class OldHosts:
             for verb in ("startup", "shutdown", "reboot")
         ]
         power[0] = power[0]._replace(rule=f"{rule}:start")
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("GET", single, f"{rule}:show", self.show),
@@ -459,7 +459,7 @@ class OldHosts:
             aggregates = await hosts.aggregates(db)
             entries = [
                 (row["name"], "compute", hosts.zone_of(aggregates, row["name"]))
-                for row in await hosts.everyone(db)
+                for row in await hosts.list_all(db)
             ]
         entries += [(self._service.node, name[5:], "internal") for name in CONTROL]
         rendered = [
@@ -511,7 +511,7 @@ class OldHosts:
         async with self._database.write() as db:
             row = await get_host_or_404(db, call.variables["host_name"])
             if "maintenance_mode" in fields:
-                raise not_built("Host maintenance mode")
+                raise not_implemented("Host maintenance mode")
             disabled = status == "disable"
             await rows.update(db, hosts.TABLE, row["id"], {"disabled": disabled})
         return {"host": row["name"], "status": "disabled" if disabled else "enabled"}
@@ -521,7 +521,7 @@ class OldHosts:
         call.allow()
         async with self._database.read() as db:
             await get_host_or_404(db, call.variables["host_name"])
-        raise not_built("Host power control")
+        raise not_implemented("Host power control")
 
 
 class Zones:
@@ -533,7 +533,7 @@ class Zones:
 
     def routes(self) -> list[Route]:
         top, rule = "/os-availability-zone", f"{API}os-availability-zone"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("GET", f"{top}/detail", f"{rule}:detail", self.detail),
@@ -581,7 +581,7 @@ class Zones:
                     BINARY: self._entry(
                         row["heartbeat_us"],
                         active=not row["disabled"],
-                        up=hosts.alive(self._service, row),
+                        up=hosts.is_alive(self._service, row),
                     )
                 }
                 for row in host_rows
@@ -591,4 +591,4 @@ class Zones:
         return {"availabilityZoneInfo": rendered}
 
     def _entry(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:
-        return {"active": active, "available": up, "updated_at": precise(heartbeat_us)}
+        return {"active": active, "available": up, "updated_at": format_precise_time(heartbeat_us)}

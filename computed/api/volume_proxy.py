@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import integer, single_key_body
 from computed.fault import error_message
 from computed.service import Service
@@ -98,7 +98,7 @@ class VolumeProxy:
     def routes(self) -> list[Route]:
         top, pins = "/os-volumes", "/os-snapshots"
         snapshots = f"{API}:snapshots"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{API}:list", self.volumes),
                 Route("GET", f"{top}/detail", f"{API}:detail", self.volumes),

@@ -14,7 +14,7 @@ from core.sql.rows import Row
 from imaged.image_api import Image
 
 
-class Defined(msgspec.Struct, frozen=True):
+class ImageMapping(msgspec.Struct, frozen=True):
     """The relevant fields of a block device mapping in an image's properties.
 
     The values are untrusted.
@@ -43,7 +43,7 @@ def mappings_in(image: Image | None) -> list[Row]:
     encoded = "" if image is None else image.properties.get("block_device_mapping", "")
     try:
         definitions = (
-            msgspec.json.decode(encoded, type=list[Defined], strict=False) if encoded else []
+            msgspec.json.decode(encoded, type=list[ImageMapping], strict=False) if encoded else []
         )
     except msgspec.MsgspecError as error:
         raise bad_request(

@@ -45,7 +45,7 @@ def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
     }
 
 
-async def nics_of(
+async def resolve_nics(
     db: Connection,
     service: Service,
     call: ApiRequest,

@@ -41,12 +41,12 @@ SOURCES = {
 
 # Image properties that describe the image's disks. They are not copied to a server, which has its
 # own disks.
-OF_DISKS = frozenset({"block_device_mapping", "bdm_v2", "root_device_name"})
+DISK_MAPPING_PROPERTIES = frozenset({"block_device_mapping", "bdm_v2", "root_device_name"})
 # Properties in which a volume records its source image; also not copied.
-OF_VOLUMES = frozenset({"image_id", "image_name"})
+VOLUME_SOURCE_PROPERTIES = frozenset({"image_id", "image_name"})
 
 
-async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
+async def get_flavor(db: Connection, call: ApiRequest, reference: Any) -> Row:
     """Return the flavor referenced by ID or URL, or raise Fault 400."""
     flavor_id = str(reference).rstrip("/").rpartition("/")[2]
     try:
@@ -58,7 +58,7 @@ async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
     return row
 
 
-async def image_of(db: Connection, service: Service, call: ApiRequest, reference: str) -> Image:
+async def get_image(db: Connection, service: Service, call: ApiRequest, reference: str) -> Image:
     """Return the active image referenced by ID or URL, or raise Fault 400."""
     image_id = reference.rstrip("/").rpartition("/")[2]
     if not UUID.fullmatch(image_id):
@@ -101,7 +101,9 @@ def frozen_image(image: Image) -> Row:
         "disk_format": image.disk_format,
         "container_format": image.container_format,
         "properties": {
-            name: value for name, value in image.properties.items() if name not in OF_DISKS
+            name: value
+            for name, value in image.properties.items()
+            if name not in DISK_MAPPING_PROPERTIES
         },
     }
 
@@ -114,7 +116,7 @@ async def boot_image_metadata(
     For a volume-backed server they come from the image in the boot volume, since the guest is the
     same on either kind of disk.
 
-    A missing volume or snapshot yields an empty dict, and `disks_of` rejects it.
+    A missing volume or snapshot yields an empty dict, and `build_disk_rows` rejects it.
 
     Raises:
         Fault: 400 if the image is unusable or requires unsupported hardware.
@@ -129,7 +131,7 @@ async def boot_image_metadata(
     if source == "blank" or not UUID.fullmatch(uuid):
         return {}
     if source == "image":
-        return frozen_image(await image_of(db, service, call, uuid))
+        return frozen_image(await get_image(db, service, call, uuid))
     find = service.volumes.snapshot if source == "snapshot" else service.volumes.volume
     try:
         boot_source = await find(db, call, uuid)
@@ -138,11 +140,14 @@ async def boot_image_metadata(
     properties = properties_of(boot_source.image_properties)
     check_hardware(properties, f"The image in {source} {uuid}")
     return {
-        "properties": {name: properties[name] for name in properties.keys() - OF_DISKS - OF_VOLUMES}
+        "properties": {
+            name: properties[name]
+            for name in properties.keys() - DISK_MAPPING_PROPERTIES - VOLUME_SOURCE_PROPERTIES
+        }
     }
 
 
-async def disk_image_of(
+async def get_disk_image(
     db: Connection, service: Service, call: ApiRequest, reference: str
 ) -> Image:
     """Return an image that can be used to rebuild or rescue an existing server.
@@ -150,7 +155,7 @@ async def disk_image_of(
     Raises:
         Fault: 400 if the image is unavailable, has no disk or needs unsupported hardware.
     """
-    image = await image_of(db, service, call, reference)
+    image = await get_image(db, service, call, reference)
     if not image.size and mappings_in(image):
         raise bad_request(f"Image {image.id} only references volume snapshots and has no disk.")
     check_hardware(image.properties, f"Image {image.id}")
@@ -208,7 +213,7 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
     }
 
 
-def root_of(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Row:
+def root_disk_row(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Row:
     """Return a local root disk that clones an image.
 
     Its size comes from the flavor, or from the image if the flavor specifies none.
@@ -277,7 +282,7 @@ def _usable_mb(disk: Row) -> int:
     return int(disk["filesystem"]["size_mb"] or disk["size_gb"] * 1024)
 
 
-async def disks_of(
+async def build_disk_rows(
     db: Connection,
     service: Service,
     call: ApiRequest,
@@ -298,7 +303,9 @@ async def disks_of(
     bus = image_properties.disk_bus(properties)
     mappings = mappings_of(call, fields, image)
     disks = [
-        await _mapped(db, service, call, mapping, image=image, flavor=flavor, properties=properties)
+        await _mapping_disk_row(
+            db, service, call, mapping, image=image, flavor=flavor, properties=properties
+        )
         for mapping in mappings
     ]
     blank = [
@@ -308,7 +315,7 @@ async def disks_of(
     ]
     boots = sorted(row["boot_index"] for row in disks if row["boot_index"] >= 0)
     if image is not None and 0 not in boots:
-        disks.insert(0, root_of(service, image, flavor))
+        disks.insert(0, root_disk_row(service, image, flavor))
         boots = sorted([0, *boots])
     if not boots:
         raise bad_request(
@@ -359,7 +366,7 @@ def free_device(used_names: set[str], bus: str = "virtio") -> str:
     )
 
 
-async def _mapped(
+async def _mapping_disk_row(
     db: Connection,
     service: Service,
     call: ApiRequest,
@@ -415,7 +422,7 @@ async def _mapped(
             ) from None
         columns["size_gb"] = max(size, snapshot.size_gb)
     if source == "image":
-        await image_of(db, service, call, str(uuid))
+        await get_image(db, service, call, str(uuid))
     return disk_row(service, source, str(uuid), **columns)
 
 
@@ -454,7 +461,7 @@ def _local(
             raise bad_request(
                 "Block Device Mapping is Invalid: Mapping image to local is not supported."
             )
-        return root_of(service, image, flavor) | {"tag": columns["tag"]}
+        return root_disk_row(service, image, flavor) | {"tag": columns["tag"]}
     columns |= {"delete_with_server": True, "hidden": True, "size_gb": max(1, columns["size_gb"])}
     return disk_row(service, "blank", "", **columns)
 
@@ -490,7 +497,7 @@ async def _volume(
     return disk_row(service, "volume", volume_id, volume_id=volume_id, **columns)
 
 
-def canonical(address: str | None) -> str | None:
+def canonical_address(address: str | None) -> str | None:
     """Return an IP address in its shortest form. This function is pure."""
     return str(ipaddress.ip_address(address)) if address else None
 
@@ -501,7 +508,7 @@ def hostname_of(name: str, server_id: str) -> str:
     return clean.strip("-.")[:63].strip("-") or f"server-{server_id}"
 
 
-def plain(value: Any) -> Any:
+def deep_copy(value: Any) -> Any:
     """Return a deep copy through JSON, so that rows never share an object."""
     return msgspec.json.decode(msgspec.json.encode(value))
 
@@ -510,13 +517,13 @@ ALPHABET = "abcdefghjkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 PASSWORD_CHARS = 12
 
 
-def password(service: Service) -> str:
+def generate_password(service: Service) -> str:
     """Return a random password."""
     drawn = service.env.random_bytes(PASSWORD_CHARS)
     return "".join(ALPHABET[byte % len(ALPHABET)] for byte in drawn)
 
 
-async def queued_image(
+async def create_queued_image(
     db: Connection,
     service: Service,
     call: ApiRequest,

@@ -93,7 +93,7 @@ async def zone_of(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, s
     return zone, host
 
 
-async def keypair_of(db: Connection, call: ApiRequest, name: str | None) -> Row | None:
+async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> Row | None:
     """Return the caller's key pair, or None if `name` is None.
 
     Raises:
@@ -109,7 +109,7 @@ async def keypair_of(db: Connection, call: ApiRequest, name: str | None) -> Row 
     return row
 
 
-async def group_of(db: Connection, call: ApiRequest, hints: Row, more: int) -> Row | None:
+async def get_server_group(db: Connection, call: ApiRequest, hints: Row, more: int) -> Row | None:
     """Return the server group in the `group` hint, or None if there is no such hint.
 
     Raises:
@@ -123,7 +123,7 @@ async def group_of(db: Connection, call: ApiRequest, hints: Row, more: int) -> R
         raise bad_request(f"Instance group {group_id} could not be found.")
     table = servers.TABLE
     count = await rows.count(db, table, table.c.group_id == group_id, table.c.deleted_us == 0)
-    limits = await quotas.limits_of(db, row["project_id"])
+    limits = await quotas.get_limits(db, row["project_id"])
     if 0 <= limits["server_group_members"] < count + more:
         raise Fault(403, "Quota exceeded, too many servers in group")
     return row
@@ -151,8 +151,8 @@ async def _resolve_references(
     image = None
     least, most = counts_of(fields)
     if fields.get("imageRef"):
-        image = await create_request.image_of(db, service, call, fields["imageRef"])
-    flavor = await create_request.flavor_of(db, call, fields["flavorRef"])
+        image = await create_request.get_image(db, service, call, fields["imageRef"])
+    flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
     zone, host = await zone_of(db, call, fields)
     groups = list(
         dict.fromkeys(group.get("name", "default") for group in fields.get("security_groups") or ())
@@ -161,7 +161,7 @@ async def _resolve_references(
     origin = await create_request.boot_image_metadata(db, service, call, fields, image)
     if origin.get("min_ram", 0) > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
-    disks = await create_request.disks_of(
+    disks = await create_request.build_disk_rows(
         db, service, call, fields, image=image, origin=origin, flavor=flavor
     )
     if image is not None:
@@ -169,7 +169,7 @@ async def _resolve_references(
     if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
-    nics = await nic_request.nics_of(db, service, call, fields, groups, project_id=project_id)
+    nics = await nic_request.resolve_nics(db, service, call, fields, groups, project_id=project_id)
     if most > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
     if most > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics.rows):
@@ -189,8 +189,8 @@ async def create(
     """
     fields, identity = resolved.given, call.identity
     flavor = await flavors.get(db, resolved.flavor["id"])
-    keypair = await keypair_of(db, call, fields.get("key_name"))
-    group = await group_of(db, call, resolved.hints, resolved.most)
+    keypair = await get_keypair(db, call, fields.get("key_name"))
+    group = await get_server_group(db, call, resolved.hints, resolved.most)
     await check_items(db, identity.project_id, fields)
     count = resolved.most
     await quotas.check(
@@ -292,8 +292,8 @@ def server_row(
         "locked": False,
         "locked_reason": None,
         "locked_by": None,
-        "access_ipv4": create_request.canonical(fields.get("accessIPv4")),
-        "access_ipv6": create_request.canonical(fields.get("accessIPv6")),
+        "access_ipv4": create_request.canonical_address(fields.get("accessIPv4")),
+        "access_ipv6": create_request.canonical_address(fields.get("accessIPv6")),
         "disk_config": fields.get("OS-DCF:diskConfig") or "MANUAL",
         "root_device": resolved.disks[0]["device"],
         "fault": None,
@@ -318,7 +318,7 @@ async def _insert_server(
     for table, templates in ((servers.DISKS, resolved.disks), (servers.NICS, resolved.nics.rows)):
         owner_column = {"server_id": row["id"]}
         fresh = [
-            {**create_request.plain(template), "id": service.new_id(), **owner_column}
+            {**create_request.deep_copy(template), "id": service.new_id(), **owner_column}
             for template in templates
         ]
         await rows.insert_all(db, table, fresh)
@@ -345,7 +345,7 @@ async def _insert_server(
         await claims.release(db, service, row["id"])
         # Nothing was created for this server, and none of the caller's resources may stay bound to
         # it.
-        await drop_parts(db, row["id"])
+        await delete_device_rows(db, row["id"])
     else:
         await servers.add_job(
             db, service, call, "server.build", row["id"], deadline_s=BUILD_S, action_id=action_id
@@ -379,7 +379,7 @@ async def _claim(db: Connection, service: Service, row: Row) -> str:
     return ""
 
 
-async def drop_parts(db: Connection, server_id: str) -> None:
+async def delete_device_rows(db: Connection, server_id: str) -> None:
     """Delete the disk and interface rows of a server whose devices were never created."""
     for table in (servers.DISKS, servers.NICS):
         await rows.delete(db, table, table.c.server_id == server_id)

@@ -20,7 +20,7 @@ from core.sql.rows import Row
 Amounts = Mapping[str, Mapping[str, int]]  # Maps provider ID to resource class to amount.
 
 
-async def of(db: Connection, consumer_id: str) -> dict[str, dict[str, int]]:
+async def get_allocations(db: Connection, consumer_id: str) -> dict[str, dict[str, int]]:
     """Return a consumer's allocations as amounts by provider and resource class."""
     amounts: dict[str, dict[str, int]] = {}
     table = tables.allocation
@@ -40,7 +40,7 @@ async def put(
     left is deleted.
     """
     now_us = service.now_us()
-    current = await of(db, consumer_id)
+    current = await get_allocations(db, consumer_id)
     changes: list[Row] = []
     for provider_id in current.keys() | desired.keys():
         before, after = current.get(provider_id, {}), desired.get(provider_id, {})
@@ -110,7 +110,7 @@ async def move(db: Connection, service: Service, source: str, target: str, *, ow
 
     A resize uses this to keep the old claim for a revert.
     """
-    amounts = await of(db, source)
+    amounts = await get_allocations(db, source)
     await put(db, service, target, amounts, owner=owner)
     await release(db, service, source)
 

@@ -22,10 +22,15 @@ from core.sql.rows import Row
 PATH = "/screen"  # Where `computed.console_proxy` is served, next to the APIs.
 PREFIX = "rsc1."  # Lets log redaction recognize tokens (core/observability/redaction.py).
 TOKEN_BYTES = 24
-LASTS_US = 600_000_000
+TOKEN_LIFETIME_US = 600_000_000
 KINDS = {("vnc", "novnc"): SCREEN, ("serial", "serial"): SERIAL}
-OTHERS = {("vnc", "xvpvnc"), ("spice", "spice-html5"), ("rdp", "rdp-html5"), ("mks", "webmks")}
-OTHERS |= {("spice", "spice-direct")}
+UNSUPPORTED_TYPES = {
+    ("vnc", "xvpvnc"),
+    ("spice", "spice-html5"),
+    ("rdp", "rdp-html5"),
+    ("mks", "webmks"),
+}
+UNSUPPORTED_TYPES |= {("spice", "spice-direct")}
 
 
 async def output(service: Service, row: Row) -> str:
@@ -51,7 +56,7 @@ def kind_of(protocol: str, name: str) -> str:
         label = f"{protocol}/{name}"[:80]
         raise bad_request(
             f"Unavailable console type {label}."
-            if (protocol, name) in OTHERS
+            if (protocol, name) in UNSUPPORTED_TYPES
             else f"Invalid console type {label}"
         )
     return kind
@@ -76,7 +81,7 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, name: 
         "host": row["host"],
         "port": 0,
         "identity": msgspec.to_builtins(call.identity),
-        "expires_us": service.now_us() + LASTS_US,
+        "expires_us": service.now_us() + TOKEN_LIFETIME_US,
     }
     async with service.database.write() as db:
         await rows.insert(db, tables.console, entry)
@@ -86,7 +91,7 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, name: 
     return f"{site}/vnc_lite.html?path={quote(f'{PATH}/{SCREEN}?token={token}', safe='')}"
 
 
-async def entry_of(service: Service, token: str) -> Row | None:
+async def get_by_token(service: Service, token: str) -> Row | None:
     """Return a token's console entry with the server's current host.
 
     Return None if the token is unknown or expired, has no identity (from an earlier release), or

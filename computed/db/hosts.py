@@ -30,7 +30,7 @@ RAM_RATIO = 1.0
 RESERVED_MB = 512
 
 
-def alive(service: Service, row: Row) -> bool:
+def is_alive(service: Service, row: Row) -> bool:
     """Return True if a host has a recent heartbeat and no operator has forced it down."""
     return not row["forced_down"] and heartbeat_age_us(service, row["heartbeat_us"]) < DOWN_AFTER_US
 
@@ -53,12 +53,12 @@ async def get(db: Connection, name: str) -> Row:
     return row
 
 
-async def everyone(db: Connection) -> list[Row]:
+async def list_all(db: Connection) -> list[Row]:
     """Return all hosts in registration order."""
     return await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.number))
 
 
-async def signs(db: Connection) -> list[Row]:
+async def list_liveness(db: Connection) -> list[Row]:
     """Return only the liveness columns of all hosts, skipping the large `capacity`."""
     columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.heartbeat_us, TABLE.c.disabled
     return await rows.fetch_all(db, sa.select(*columns))
@@ -111,15 +111,15 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
             **changes,
         }
         await rows.insert(db, TABLE, row)
-        await _provide(db, service, row, capacity)
+        await _upsert_provider(db, service, row, capacity)
         return row
     await rows.update(db, TABLE, row["id"], changes)
     if row["capacity"] != reported:
-        await _provide(db, service, row, capacity)
+        await _upsert_provider(db, service, row, capacity)
     return {**row, **changes}
 
 
-async def _provide(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
+async def _upsert_provider(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
     """Create or update a host's resource provider and inventories.
 
     Allocation ratios and reserved amounts set by an operator are preserved.
@@ -192,7 +192,7 @@ async def zones(db: Connection) -> dict[str, list[Row]]:
     """Return the hosts grouped by availability zone."""
     by_zone: dict[str, list[Row]] = {}
     aggregate_rows = await aggregates(db)
-    for row in await everyone(db):
+    for row in await list_all(db):
         by_zone.setdefault(zone_of(aggregate_rows, row["name"]), []).append(row)
     return by_zone
 
@@ -228,10 +228,12 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
             not forced_down and outages.heartbeat_age_us(heartbeat_us, now_us) < DOWN_AFTER_US,
             not disabled,
             {
-                filters.VCPU: Inventory(*sizes[:5]) if sizes[0] is not None else filters.NOTHING,
+                filters.VCPU: Inventory(*sizes[:5])
+                if sizes[0] is not None
+                else filters.EMPTY_INVENTORY,
                 filters.MEMORY_MB: Inventory(*sizes[5:])
                 if sizes[5] is not None
-                else filters.NOTHING,
+                else filters.EMPTY_INVENTORY,
             },
             frozenset(traits[host_id]) if host_id in traits else none,
             tuple(by_host.get(name, ())),
@@ -239,7 +241,7 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
             disabled_reason or "",
         )
         for host_id, name, forced_down, heartbeat_us, disabled, disabled_reason, *sizes in (
-            await db.execute(SIGHT)
+            await db.execute(HOST_VIEW_QUERY)
         ).all()
     ]
 
@@ -266,7 +268,7 @@ def _host_view_query() -> sa.Select[Any]:
     return chosen.select_from(joined).order_by(TABLE.c.number)
 
 
-SIGHT = _host_view_query()
+HOST_VIEW_QUERY = _host_view_query()
 
 
 async def usage(db: Connection, host_id: str) -> dict[str, Any]:
@@ -278,7 +280,7 @@ async def usage(db: Connection, host_id: str) -> dict[str, Any]:
     return {row["resource_class"]: row for row in inventory_rows}
 
 
-async def forget(db: Connection, row: Row) -> None:
+async def delete_provider(db: Connection, row: Row) -> None:
     """Delete a host's resource provider and remove the host from all aggregates."""
     table = providers.provider
     await rows.delete(db, table, table.c.id == row["id"])

@@ -42,7 +42,7 @@ async def defaults(db: Connection, name: str = DEFAULT_CLASS) -> dict[str, int]:
     return {key: set_ones.get(key, value) for key, value in (DEFAULTS | OLD).items()}
 
 
-async def limits_of(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
+async def get_limits(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
     """Return the effective limits of a project, or of a user within it."""
     limits = await defaults(db)
     same = (TABLE.c.project_id == project_id, TABLE.c.user_id.in_(["", user_id]))
@@ -54,7 +54,7 @@ async def limits_of(db: Connection, project_id: str, user_id: str = "") -> dict[
     return limits
 
 
-async def used_by(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
+async def get_usage(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
     """Return the usage of a project, or of a user within it.
 
     A resized server counts with the larger flavor until the resize is confirmed or reverted.
@@ -87,7 +87,7 @@ def _largest(row: Row, name: str) -> int:
     return max(int(flavor[name]) for flavor in sizes if flavor)
 
 
-async def keypairs_of(db: Connection, user_id: str) -> int:
+async def count_keypairs(db: Connection, user_id: str) -> int:
     """Return the number of key pairs that a user has."""
     return await rows.count(db, flavors.keypair, flavors.keypair.c.user_id == user_id)
 
@@ -101,8 +101,8 @@ async def check(db: Connection, project_id: str, user_id: str, requested: dict[s
         db, TABLE, TABLE.c.project_id == project_id, TABLE.c.user_id == user_id
     )
     for scope_user_id in ("", user_id) if has_user_quota else ("",):
-        limits = await limits_of(db, project_id, scope_user_id)
-        used = await used_by(db, project_id, scope_user_id)
+        limits = await get_limits(db, project_id, scope_user_id)
+        used = await get_usage(db, project_id, scope_user_id)
         over = [
             name
             for name, amount in requested.items()
@@ -121,6 +121,6 @@ async def check(db: Connection, project_id: str, user_id: str, requested: dict[s
 
 async def check_items(db: Connection, project_id: str, name: str, count: int) -> None:
     """Raise Fault 403 if `count` exceeds the per-server quota `name`."""
-    limit = (await limits_of(db, project_id))[name]
+    limit = (await get_limits(db, project_id))[name]
     if 0 <= limit < count:
         raise Fault(403, f"Maximum number of {name.replace('_', ' ')} exceeded")

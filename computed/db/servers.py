@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from computed.fault import absent
+from computed.fault import resource_not_found
 from computed.guest import image_properties
 from computed.service import Service
 from computed.states import action_conflict
@@ -40,16 +40,16 @@ async def get(db: Connection, server_id: str) -> Row:
     """Return an undeleted server without any access check, or raise Fault 404."""
     row = await rows.by_id(db, TABLE, server_id)
     if row is None or row["deleted_us"]:
-        raise absent("Instance", server_id)
+        raise resource_not_found("Instance", server_id)
     return row
 
 
-async def disks_of(db: Connection, *server_ids: str) -> list[Row]:
+async def get_disks(db: Connection, *server_ids: str) -> list[Row]:
     """Return the disks of the given servers in order of position."""
     return await rows.filter_in(db, DISKS, "server_id", server_ids, "position", "created_us")
 
 
-async def leaving_disks(db: Connection, server_id: str) -> set[str]:
+async def detaching_disk_ids(db: Connection, server_id: str) -> set[str]:
     """Return the IDs of the disks that pending jobs are removing from a server."""
     table = JOBS.table
     kinds = table.c.kind.in_(("disk.detach", "disk.drop"))
@@ -58,14 +58,14 @@ async def leaving_disks(db: Connection, server_id: str) -> set[str]:
     return {str(params.get("part_id") or params.get("disk_id")) for params in job_params}
 
 
-async def nics_of(db: Connection, *server_ids: str) -> list[Row]:
+async def get_nics(db: Connection, *server_ids: str) -> list[Row]:
     """Return the interfaces of the given servers in order of position."""
     return await rows.filter_in(db, NICS, "server_id", server_ids, "position", "created_us")
 
 
-async def interfaces_of(db: Connection, service: Service, *server_ids: str) -> list[Row]:
+async def get_interfaces(db: Connection, service: Service, *server_ids: str) -> list[Row]:
     """Return the servers' interfaces for display, with their current network names."""
-    nic_rows = await nics_of(db, *server_ids)
+    nic_rows = await get_nics(db, *server_ids)
     names = await service.networks.network_names(db, {row["network_id"] for row in nic_rows})
     for row in nic_rows:
         row["network_name"] = names.get(row["network_id"], row["network_name"])
@@ -151,7 +151,7 @@ async def record_action_start(
     """
     now_us = service.now_us()
     action_id = service.new_id()
-    events = [] if not event else [begun(event, now_us)]
+    events = [] if not event else [started_event(event, now_us)]
     row = {
         "id": action_id,
         "server_id": server_id,
@@ -168,7 +168,7 @@ async def record_action_start(
     return action_id
 
 
-def begun(event: str, now_us: int) -> Row:
+def started_event(event: str, now_us: int) -> Row:
     """Return the record of an event that has started but not finished."""
     return {
         "event": event,
@@ -283,13 +283,13 @@ async def begin(
     await add_job(db, service, call, doing.work, row["id"], deadline_s=deadline_s, **parameters)
 
 
-async def of_host(db: Connection, name: str) -> list[Row]:
+async def list_on_host(db: Connection, name: str) -> list[Row]:
     """Return the undeleted servers on a host."""
     query = sa.select(TABLE).where(TABLE.c.host == name, TABLE.c.deleted_us == 0)
     return await rows.fetch_all(db, query.order_by(TABLE.c.number))
 
 
-async def project_of(db: Connection, ids: Sequence[str]) -> dict[str, str]:
+async def get_project_ids(db: Connection, ids: Sequence[str]) -> dict[str, str]:
     """Return a mapping from server ID to project ID."""
     server_rows = await rows.fetch_all(
         db, sa.select(TABLE.c.id, TABLE.c.project_id).where(TABLE.c.id.in_(ids))

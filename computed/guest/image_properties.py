@@ -17,7 +17,7 @@ from core.sql.rows import Row
 
 YES = frozenset({"yes", "y", "true", "t", "1", "on"})
 STOP_S = 60
-USUAL = "virtio"  # Default for disks and interfaces.
+DEFAULT_BUS = "virtio"  # Default for disks and interfaces.
 CDROM_BUSES = ("ide", "sata", "scsi", "usb")
 NO = ("false", "no", "0", "off")
 X86 = ("x86_64", "amd64", "i686", "i386")
@@ -26,14 +26,14 @@ HARDWARE: Mapping[
 ] = {  # Supported values of each property; the first is the default.
     "architecture": X86,
     "hw_architecture": X86,
-    "hw_cdrom_bus": (*CDROM_BUSES, USUAL),
-    "hw_disk_bus": (USUAL, "scsi", "sata", "ide", "usb"),
+    "hw_cdrom_bus": (*CDROM_BUSES, DEFAULT_BUS),
+    "hw_disk_bus": (DEFAULT_BUS, "scsi", "sata", "ide", "usb"),
     "hw_firmware_type": ("bios", "uefi"),
     # Reject the server rather than silently omit the requested protection.
     "hw_mem_encryption": NO,
     "hw_scsi_model": ("virtio-scsi",),
     "hw_tpm_version": ("",),
-    "hw_vif_model": (USUAL, "e1000", "e1000e", "ne2k_pci", "pcnet", "rtl8139"),
+    "hw_vif_model": (DEFAULT_BUS, "e1000", "e1000e", "ne2k_pci", "pcnet", "rtl8139"),
     "os_secure_boot": ("disabled", "optional"),
 }
 MACHINES = re.compile(
@@ -83,11 +83,11 @@ def cdrom_bus(properties: Mapping[str, Any]) -> str:
     a `q35` guest with virtio disks gets virtio-scsi instead, unless it runs Windows.
     """
     bus = _hardware(properties, "hw_cdrom_bus")
-    if bus == USUAL:  # virtio-blk has no CD-ROMs, but virtio-scsi does.
+    if bus == DEFAULT_BUS:  # virtio-blk has no CD-ROMs, but virtio-scsi does.
         return "scsi"
     if bus != "ide" or machine(properties) == PC:
         return bus
-    has_virtio = disk_bus(properties) in {USUAL, "scsi"} and not is_windows(properties)
+    has_virtio = disk_bus(properties) in {DEFAULT_BUS, "scsi"} and not is_windows(properties)
     return "scsi" if has_virtio else "sata"
 
 

@@ -69,7 +69,7 @@ EC2_SINCE = {
 }
 
 
-class Facts(NamedTuple):
+class MetadataInputs(NamedTuple):
     """The inputs for a guest's metadata.
 
     These are its server, disk and interface rows, and each port's fixed addresses with their
@@ -92,7 +92,7 @@ def _in_version(entries: Mapping[str, Any], version: str, since: Mapping[str, st
     return {name: value for name, value in entries.items() if since.get(name, "") <= version}
 
 
-def meta_data(facts: Facts, version: str, seed: bytes) -> dict[str, Any]:
+def meta_data(facts: MetadataInputs, version: str, seed: bytes) -> dict[str, Any]:
     """Return `meta_data.json` of a version. `seed` is SEED_BYTES of entropy for the guest."""
     server = facts.server
     body: dict[str, Any] = {
@@ -152,7 +152,7 @@ def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
     ]
 
 
-def network_data(facts: Facts) -> dict[str, Any]:
+def network_data(facts: MetadataInputs) -> dict[str, Any]:
     """Return `network_data.json`: the links, and how each address is configured.
 
     An address is either obtained automatically or set statically.
@@ -216,7 +216,9 @@ def route(destination: str, gateway: str) -> Row:
     }
 
 
-def openstack_files(facts: Facts, version: str, seed: bytes, **extra: str) -> dict[str, bytes]:
+def openstack_files(
+    facts: MetadataInputs, version: str, seed: bytes, **extra: str
+) -> dict[str, bytes]:
     """Return the files in `openstack/VERSION/` by name. `extra` adds to `meta_data.json`."""
     files = {
         "meta_data.json": msgspec.json.encode(meta_data(facts, version, seed) | extra),
@@ -241,7 +243,7 @@ def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
     return {"ami": root, "root": f"/dev/{root}", **paths}
 
 
-def ec2_tree(facts: Facts, version: str) -> dict[str, Any]:
+def ec2_tree(facts: MetadataInputs, version: str) -> dict[str, Any]:
     """Return EC2's `meta-data/` of a version, as nested dictionaries."""
     server, nics = facts.server, facts.nics
     local, public = "", ""
@@ -298,7 +300,7 @@ def ec2_entry(tree: dict[str, Any], segments: list[str]) -> bytes | None:
     return listing(node).encode() if isinstance(node, dict) else str(node).encode()
 
 
-def answer(path: str, facts: Facts, seed: bytes) -> bytes | None:
+def render_path(path: str, facts: MetadataInputs, seed: bytes) -> bytes | None:
     """Return the metadata service's response to a path, or None for 404."""
     segments = [segment for segment in path.split("/") if segment]
     if segments[:1] == ["openstack"]:
@@ -306,7 +308,7 @@ def answer(path: str, facts: Facts, seed: bytes) -> bytes | None:
     return _ec2(segments[1:] if segments[:1] == ["ec2"] else segments, facts)
 
 
-def _ec2(segments: list[str], facts: Facts) -> bytes | None:
+def _ec2(segments: list[str], facts: MetadataInputs) -> bytes | None:
     server = facts.server
     if not segments:
         return "\n".join(EC2_VERSIONS).encode()
@@ -321,7 +323,7 @@ def _ec2(segments: list[str], facts: Facts) -> bytes | None:
     return None
 
 
-def _openstack(segments: list[str], facts: Facts, seed: bytes) -> bytes | None:
+def _openstack(segments: list[str], facts: MetadataInputs, seed: bytes) -> bytes | None:
     server = facts.server
     if not segments:
         return "\n".join(OPENSTACK_VERSIONS).encode()
@@ -338,7 +340,7 @@ def _openstack(segments: list[str], facts: Facts, seed: bytes) -> bytes | None:
     return files.get(segments[1]) if len(segments) == 2 else None
 
 
-def drive_files(facts: Facts) -> dict[str, bytes]:
+def drive_files(facts: MetadataInputs) -> dict[str, bytes]:
     """Return all files of a config drive by path, those of the newest version first.
 
     The server's `drive_secrets` must be decrypted.

@@ -20,8 +20,10 @@ from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.rpc.service_client import ServiceLink
 
-ASK_S = 10.0
-QUIESCE_S = FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + ASK_S  # A request may queue behind the other verb.
+REQUEST_TIMEOUT_S = 10.0
+QUIESCE_S = (
+    FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + REQUEST_TIMEOUT_S
+)  # A request may queue behind the other verb.
 
 
 def check(reply: Reply, operation: str) -> Any:
@@ -38,7 +40,7 @@ def check(reply: Reply, operation: str) -> Any:
     raise Refused("OverQuota" if reply.status == 413 else "Neighbour", message)
 
 
-class ConsoleLine:
+class ConsoleConnection:
     """A console connection open at a host agent (`computed.agent.console_relay`)."""
 
     def __init__(self, link: ServiceLink, name: str) -> None:
@@ -52,7 +54,7 @@ class ConsoleLine:
             NotFound: The console has closed.
             Unavailable: The agent is unreachable.
         """
-        reply = await self._link.call("GET", self.path, timeout_s=ASK_S + WAIT_S)
+        reply = await self._link.call("GET", self.path, timeout_s=REQUEST_TIMEOUT_S + WAIT_S)
         if reply.status != 200:
             check(reply, "console")
         return reply.body
@@ -64,7 +66,7 @@ class ConsoleLine:
             NotFound: The console has closed.
             Unavailable: The agent is unreachable.
         """
-        reply = await self._link.call("POST", self.path, data, timeout_s=ASK_S)
+        reply = await self._link.call("POST", self.path, data, timeout_s=REQUEST_TIMEOUT_S)
         if reply.status != 204:
             check(reply, "console")
 
@@ -92,7 +94,12 @@ class HostDaemons:
         return ServiceLink(self._env, member.address, self._key, trust=self._trust, host=host)
 
     async def _request(
-        self, host: str, method: str, path: str, body: Any = None, timeout_s: float = ASK_S
+        self,
+        host: str,
+        method: str,
+        path: str,
+        body: Any = None,
+        timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> Reply:
         link = self._link(host)
         try:
@@ -120,7 +127,9 @@ class HostDaemons:
         return reply.body
 
     @contextlib.asynccontextmanager
-    async def console(self, host: str, server_id: str, kind: str) -> AsyncIterator[ConsoleLine]:
+    async def console(
+        self, host: str, server_id: str, kind: str
+    ) -> AsyncIterator[ConsoleConnection]:
         """Open a guest's VNC or serial console for the duration of the context.
 
         Raises:
@@ -129,14 +138,16 @@ class HostDaemons:
         """
         link = self._link(host)
         try:
-            reply = await link.call("POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=ASK_S)
-            line = ConsoleLine(link, str(check(reply, "console")["line"]))
+            reply = await link.call(
+                "POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=REQUEST_TIMEOUT_S
+            )
+            line = ConsoleConnection(link, str(check(reply, "console")["line"]))
             try:
                 yield line
             finally:
                 # If this fails, the agent closes the console automatically.
                 with contextlib.suppress(Unavailable):
-                    await link.call("DELETE", line.path, timeout_s=ASK_S)
+                    await link.call("DELETE", line.path, timeout_s=REQUEST_TIMEOUT_S)
         finally:
             link.close()
 

@@ -25,7 +25,7 @@ from computed.contract import (
 )
 from computed.db import servers
 from computed.guest import drive_secrets, image_properties, metadata
-from computed.guest.metadata import Facts
+from computed.guest.metadata import MetadataInputs
 from computed.hostsync import sent_state
 from computed.jobs import devices
 from computed.service import Service
@@ -77,7 +77,7 @@ def interface_of(row: Row, model: str) -> Interface:
     return Interface(row["port_id"], row["mac"], tap, row["mtu"], model, row["tag"] or "")
 
 
-def domain_of(facts: Facts) -> Domain:
+def domain_of(facts: MetadataInputs) -> Domain:
     """Return the virtual machine definition of a server."""
     server, disks, nics, _ = facts
     flavor, properties = server["flavor"], server["image"].get("properties", {})
@@ -117,7 +117,7 @@ def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, 
     return {path: base64.b64encode(data).decode() for data, path in originals.items()}, copies
 
 
-def lacks_root(facts: Facts) -> bool:
+def lacks_root(facts: MetadataInputs) -> bool:
     """Return True if the server's boot disk is not connected yet.
 
     This happens when an action fails before it connects the disk.
@@ -128,7 +128,7 @@ def lacks_root(facts: Facts) -> bool:
     )
 
 
-def desired_server(facts: Facts) -> DesiredServer:
+def desired_server(facts: MetadataInputs) -> DesiredServer:
     """Return the desired state of one server on its host."""
     server = facts.server
     if not server["present"]:
@@ -149,29 +149,29 @@ def desired_server(facts: Facts) -> DesiredServer:
     )
 
 
-async def of_host(db: Connection, service: Service, host: str) -> DesiredHostState:
+async def load_for_host(db: Connection, service: Service, host: str) -> DesiredHostState:
     """Return the desired state of all servers on a host.
 
     If one server's state cannot be built, that server is left unchanged and the others are
     unaffected.
     """
-    server_rows = await servers.of_host(db, host)
+    server_rows = await servers.list_on_host(db, host)
     ids = [row["id"] for row in server_rows]
     disks: dict[str, list[Row]] = {}
     nics: dict[str, list[Row]] = {}
     if ids:
-        for row in await servers.disks_of(db, *ids):
+        for row in await servers.get_disks(db, *ids):
             disks.setdefault(row["server_id"], []).append(row)
-        for row in await servers.nics_of(db, *ids):
+        for row in await servers.get_nics(db, *ids):
             nics.setdefault(row["server_id"], []).append(row)
     # Only config drives need subnets here; other guests query the metadata service.
     drives = [nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())]
-    addresses = await devices.addresses_of(db, service, drives) if drives else {}
-    sent = await sent_state.of_host(db, host)
+    addresses = await devices.get_addresses(db, service, drives) if drives else {}
+    sent = await sent_state.load_for_host(db, host)
     desired: list[DesiredServer] = []
     for row in server_rows:
         row["drive_secrets"] = drive_secrets.decrypt(service, row)
-        facts = Facts(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
+        facts = MetadataInputs(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
             desired.append(desired_server(facts))
         except Exception:
@@ -181,11 +181,13 @@ async def of_host(db: Connection, service: Service, host: str) -> DesiredHostSta
     version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
     done = {row["id"]: row["observed_command"] for row in server_rows}
     return DesiredHostState(
-        version, host, tuple(still_open(server_state, done) for server_state in told_of)
+        version,
+        host,
+        tuple(without_completed_commands(server_state, done) for server_state in told_of),
     )
 
 
-def still_open(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
+def without_completed_commands(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
     """Return a server's desired state without its completed orders.
 
     A host that has lost its order log would otherwise repeat them.
@@ -194,12 +196,12 @@ def still_open(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer
     return desired if left == desired.orders else msgspec.structs.replace(desired, orders=left)
 
 
-async def tell(service: Service, host: str) -> DesiredHostState:
+async def prepare_to_send(service: Service, host: str) -> DesiredHostState:
     """Return a host's desired state, first recording any new items as sent."""
     async with service.database.read() as db:
-        desired = await of_host(db, service, host)
+        desired = await load_for_host(db, service, host)
         news = await sent_state.is_new(db, desired)
     if news:
         async with service.database.write() as db:
-            await sent_state.remember(db, service, desired)
+            await sent_state.record_sent(db, service, desired)
     return desired

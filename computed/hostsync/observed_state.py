@@ -17,7 +17,7 @@ from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 
-SEEN_EVERY_US = 4_000_000
+HEARTBEAT_EVERY_US = 4_000_000
 FAULT_CHARS = 1000
 
 
@@ -32,7 +32,7 @@ def observed_columns(observed: Observed) -> Row:
     }
 
 
-def turned_off(row: Row) -> Row:
+def guest_shutdown_columns(row: Row) -> Row:
     """Return the columns that mark an idle server stopped after a guest shutdown.
 
     Return an empty dict if a task or order is pending or the guest did not shut down.
@@ -48,8 +48,8 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
     """Store a host's report and wake the tasks waiting on servers that changed."""
     host_row = await hosts.record_heartbeat(db, service, host, report.capacity)
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
-    server_rows = await servers.of_host(db, host)
-    await _account(db, service, host_row, report, {row["id"] for row in server_rows})
+    server_rows = await servers.list_on_host(db, host)
+    await _reconcile_sent_state(db, service, host_row, report, {row["id"] for row in server_rows})
     for row in server_rows:
         observed = observed_by_id.get(row["id"]) or Observed(
             row["id"], ABSENT, order_done=row["observed_command"]
@@ -60,7 +60,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
             await rows.update(db, servers.TABLE, row["id"], columns)
             after_commit(db, f"server {row['id']}", partial(service.reported.wake, row["id"]))
             row.update(columns)
-        after = turned_off(row)
+        after = guest_shutdown_columns(row)
         if after:
             await servers.change(db, service, row["id"], **after)
     await devices.record_attached(
@@ -68,7 +68,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
     )
 
 
-async def _account(
+async def _reconcile_sent_state(
     db: Connection, service: Service, host: Row, report: HostReport, server_ids: set[str]
 ) -> None:
     """Purge completed removals from the sent state, and record unknown guests.
@@ -76,13 +76,13 @@ async def _account(
     Unknown guests are left running.
     """
     if _is_settled(host, report):
-        desired = await desired_state.of_host(db, service, host["name"])
+        desired = await desired_state.load_for_host(db, service, host["name"])
         if desired.version == report.version:
-            await sent_state.forget(db, desired, report)
+            await sent_state.purge_removed(db, desired, report)
             await rows.update(db, hosts.TABLE, host["id"], {"version": report.version})
     present_ids = {observed.server_id for observed in report.servers if observed.power != ABSENT}
     unknown_guests = sorted(
-        present_ids - server_ids - (await sent_state.of_host(db, host["name"])).keys()
+        present_ids - server_ids - (await sent_state.load_for_host(db, host["name"])).keys()
     )
     if unknown_guests != host["unknown_guests"]:
         log.warning("host %s has guests with no matching server: %s", host["name"], unknown_guests)
@@ -97,12 +97,12 @@ def _is_settled(host: Row, report: HostReport) -> bool:
 async def is_due(db: Connection, service: Service, host: str, report: HostReport) -> bool:
     """Return True if a report has changes or the stored heartbeat needs refreshing."""
     row = await hosts.get_by_name(db, host)
-    if row is None or service.now_us() - row["heartbeat_us"] > SEEN_EVERY_US:
+    if row is None or service.now_us() - row["heartbeat_us"] > HEARTBEAT_EVERY_US:
         return True
     if _is_settled(row, report):
         return True
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
-    for server_row in await servers.of_host(db, host):
+    for server_row in await servers.list_on_host(db, host):
         observed = observed_by_id.get(server_row["id"]) or Observed(
             server_row["id"], ABSENT, order_done=server_row["observed_command"]
         )

@@ -18,16 +18,16 @@ from core.sql import rows
 from core.sql.database import Connection
 
 TABLE = tables.sent_state
-Told = Mapping[str, set[str]]  # Attachment and port IDs by server ID.
+SentState = Mapping[str, set[str]]  # Attachment and port IDs by server ID.
 
 
-async def of_host(db: Connection, host: str) -> dict[str, set[str]]:
+async def load_for_host(db: Connection, host: str) -> dict[str, set[str]]:
     """Return the devices, by server, that were sent to a host and not reported gone."""
     sent_rows = await rows.filter_by(db, TABLE, host=host)
     return {row["server_id"]: set(row["devices"]) for row in sent_rows}
 
 
-def with_removals(desired: Sequence[DesiredServer], sent: Told) -> tuple[DesiredServer, ...]:
+def with_removals(desired: Sequence[DesiredServer], sent: SentState) -> tuple[DesiredServer, ...]:
     """Return the desired servers, plus removals for sent items no longer desired."""
     desired_ids = {server.server_id for server in desired}
     retained = [
@@ -42,7 +42,7 @@ def with_removals(desired: Sequence[DesiredServer], sent: Told) -> tuple[Desired
     )
 
 
-def _news(desired: DesiredHostState, sent: Told) -> list[DesiredServer]:
+def _unrecorded_servers(desired: DesiredHostState, sent: SentState) -> list[DesiredServer]:
     return [
         server
         for server in desired.servers
@@ -53,13 +53,13 @@ def _news(desired: DesiredHostState, sent: Told) -> list[DesiredServer]:
 
 async def is_new(db: Connection, desired: DesiredHostState) -> bool:
     """Return True if the desired state has a server or device not yet sent."""
-    return bool(_news(desired, await of_host(db, desired.host)))
+    return bool(_unrecorded_servers(desired, await load_for_host(db, desired.host)))
 
 
-async def remember(db: Connection, service: Service, desired: DesiredHostState) -> None:
+async def record_sent(db: Connection, service: Service, desired: DesiredHostState) -> None:
     """Record new servers and devices as sent. Call this before sending them to the host."""
-    sent = await of_host(db, desired.host)
-    for server in _news(desired, sent):
+    sent = await load_for_host(db, desired.host)
+    for server in _unrecorded_servers(desired, sent):
         devices = sorted(server.devices | sent.get(server.server_id, set()))
         key = {"host": desired.host, "server_id": server.server_id}
         if server.server_id in sent:
@@ -71,7 +71,7 @@ async def remember(db: Connection, service: Service, desired: DesiredHostState) 
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 
 
-async def forget(db: Connection, desired: DesiredHostState, report: HostReport) -> None:
+async def purge_removed(db: Connection, desired: DesiredHostState, report: HostReport) -> None:
     """Delete the records of items that are gone from a host.
 
     The host must be idle and have applied the current desired state.

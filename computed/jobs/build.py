@@ -10,7 +10,7 @@ from computed import states
 from computed.contract import RUNNING, STOPPED
 from computed.db import claims, servers
 from computed.jobs import devices
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_on
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -42,7 +42,7 @@ async def build(service: Service, work: Row) -> Finish:
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
         columns: Row = {"launched_us": now_us, "terminated_us": None, "progress": 100}
-        if await ended(job, db, states.ACTIVE, **columns):
+        if await finish_action(job, db, states.ACTIVE, **columns):
             await devices.complete(db, service, job.server_id)
 
     return finish
@@ -67,7 +67,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     if row is None or row["deleted_us"] or row["task_state"] == "deleting":
         return
     failure = row["observed_fault"] or reason
-    await ended(
+    await finish_action(
         job,
         db,
         states.ERROR,
@@ -105,12 +105,12 @@ async def delete(service: Service, work: Row) -> Finish:
     await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
-        await end(db, service, row, job.asked.get("action_id", ""))
+        await finish_delete(db, service, row, job.asked.get("action_id", ""))
 
     return finish
 
 
-async def end(db: Connection, service: Service, row: Row, action_id: str) -> None:
+async def finish_delete(db: Connection, service: Service, row: Row, action_id: str) -> None:
     """Mark a server that has left its host as deleted, and release its resources."""
     now_us = service.now_us()
     await devices.release_all(db, service, row, at_end=True)

@@ -21,7 +21,7 @@ from computed.create import local_disks
 from computed.create import request as create_request
 from computed.db import hosts, servers
 from computed.guest import image_properties
-from computed.jobs.server_job import ServerJob, busy
+from computed.jobs.server_job import ServerJob, retry_error
 from computed.service import Service
 from core.api.context import RequestContext
 from core.errors import Conflict, NotFound, Refused
@@ -31,13 +31,13 @@ from core.sql.rows import Row
 from networkd.contract import Subnet
 from networkd.port_api import Binding, Port
 
-OWN_NAME = "server-disk-"
+LOCAL_VOLUME_PREFIX = "server-disk-"
 # Sources of disks that a server has only temporarily.
-PASSING = frozenset({"rescue", "replaced"})
-NOWHERE = ""  # Connection host of a shelved server's disks.
+TEMPORARY_SOURCES = frozenset({"rescue", "replaced"})
+NO_HOST = ""  # Connection host of a shelved server's disks.
 SHELVED = "shelved"  # Host name on a shelved server's attachments.
 LOST = "lost"  # Marks a connection whose node has died and that will be replaced.
-Then = Callable[[Connection], Awaitable[None]]
+TransactionCallback = Callable[[Connection], Awaitable[None]]
 
 
 def owner_of(service: Service, server: Row, disk: Row) -> RequestContext:
@@ -54,7 +54,7 @@ def volume_request_of(disk: Row) -> VolumeRequest:
     """Return the request that creates a disk's volume."""
     source = disk["source"]
     return VolumeRequest(
-        OWN_NAME + disk["id"],
+        LOCAL_VOLUME_PREFIX + disk["id"],
         max(1, disk["size_gb"]),
         disk["source_id"] if source in {"image", "rescue"} else "",
         disk["source_id"] if source == "snapshot" else "",
@@ -69,9 +69,9 @@ async def claim(db: Connection, service: Service, server: Row) -> None:
     Raises:
         Refused: A claim failed, and the caller must roll back all of them.
     """
-    for nic in await servers.nics_of(db, server["id"]):
+    for nic in await servers.get_nics(db, server["id"]):
         await claim_nic(db, service, server, nic)
-    for disk in await servers.disks_of(db, server["id"]):
+    for disk in await servers.get_disks(db, server["id"]):
         await claim_disk(db, service, server, disk)
 
 
@@ -128,7 +128,7 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
         if volume.status not in {"creating", "downloading", "extending"}:
             return volume
         await job.patience(attempt)
-    raise busy(f"volume {volume_id} is not ready yet")
+    raise retry_error(f"volume {volume_id} is not ready yet")
 
 
 async def follow_volume(db: Connection, service: Service, server_id: str, job_params: Row) -> None:
@@ -137,7 +137,7 @@ async def follow_volume(db: Connection, service: Service, server_id: str, job_pa
     The volume keeps its current contents. If those are the new image, the server takes on that
     image's properties.
     """
-    disks, service_context = await servers.disks_of(db, server_id), service.context()
+    disks, service_context = await servers.get_disks(db, server_id), service.context()
     root = next((disk for disk in disks if disk["boot_index"] == 0), None)
     if root is None or "contents_id" not in job_params:
         return
@@ -159,7 +159,7 @@ async def follow_volume(db: Connection, service: Service, server_id: str, job_pa
     await servers.change(db, service, server_id, **changes)
 
 
-async def fit_disks(job: ServerJob, flavor: Row) -> None:
+async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
     """Grow or add local disks to match a new flavor, while the guest is off.
 
     Disks are never shrunk or removed.
@@ -215,7 +215,7 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
             await rows.insert(db, servers.DISKS, larger)
 
 
-async def connect_disks(job: ServerJob, host: str, then: Then | None = None) -> None:
+async def connect_disks(job: ServerJob, host: str, then: TransactionCallback | None = None) -> None:
     """Connect all of a server's disks to a host.
 
     The callback `then` runs in the transaction that records the connections.
@@ -229,7 +229,7 @@ async def connect_disks(job: ServerJob, host: str, then: Then | None = None) -> 
             exports.append((ready_disk, opened))
     async with job.writing() as db:
         for disk, opened in exports:
-            await _connected(db, job, disk, host, opened)
+            await _store_connection(db, job, disk, host, opened)
         if then is not None:
             await then(db)
 
@@ -244,7 +244,9 @@ def device_name(disk: Row) -> str:
     return str(disk["device"]).removeprefix("/dev/")
 
 
-async def _connected(db: Connection, job: ServerJob, disk: Row, host: str, opened: Row) -> None:
+async def _store_connection(
+    db: Connection, job: ServerJob, disk: Row, host: str, opened: Row
+) -> None:
     """Store the connection details that a host needs to reach a disk's volume."""
     info = await job.service.volumes.attachment_connected(
         db, disk["attachment_id"], host or SHELVED, device_name(disk), opened
@@ -253,7 +255,9 @@ async def _connected(db: Connection, job: ServerJob, disk: Row, host: str, opene
     await rows.update(db, servers.DISKS, disk["id"], columns)
 
 
-async def connect_disk(job: ServerJob, disk: Row, host: str, then: Then | None = None) -> None:
+async def connect_disk(
+    job: ServerJob, disk: Row, host: str, then: TransactionCallback | None = None
+) -> None:
     """Connect one disk to a host.
 
     The callback `then` runs in the transaction that records the connection.
@@ -264,14 +268,14 @@ async def connect_disk(job: ServerJob, disk: Row, host: str, then: Then | None =
             ready_disk["attachment_id"], host, device_name(ready_disk)
         )
         async with job.writing() as db:
-            await _connected(db, job, ready_disk, host, opened)
+            await _store_connection(db, job, ready_disk, host, opened)
             if then is not None:
                 await then(db)
 
 
 async def complete(db: Connection, service: Service, server_id: str) -> None:
     """Complete the attachments of all connected disks and mark the disks as plugged."""
-    for disk in await servers.disks_of(db, server_id):
+    for disk in await servers.get_disks(db, server_id):
         if disk["attachment_id"] and disk["connection"] and not disk["plugged"]:
             await service.volumes.attachment_complete(db, disk["attachment_id"])
             await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
@@ -318,9 +322,9 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
     return {**disk, **free}
 
 
-async def hold_disk(job: ServerJob, disk: Row) -> None:
+async def reserve_disk(job: ServerJob, disk: Row) -> None:
     """Keep a volume attached to a server without a host, so that no other can take it."""
-    is_parked = disk["connection"] is not None and disk["connection"].get("at") == NOWHERE
+    is_parked = disk["connection"] is not None and disk["connection"].get("at") == NO_HOST
     if disk["volume_id"] is None or (is_parked and disk["plugged"]):
         return
     if disk["connection"] is not None and not is_parked:
@@ -330,7 +334,7 @@ async def hold_disk(job: ServerJob, disk: Row) -> None:
         ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
     )
     async with job.writing() as db:
-        await _connected(db, job, ready_disk, NOWHERE, opened)
+        await _store_connection(db, job, ready_disk, NO_HOST, opened)
         await job.service.volumes.attachment_complete(db, ready_disk["attachment_id"])
         await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
 
@@ -384,7 +388,7 @@ async def rename_ports(db: Connection, service: Service, server: Row, hostname: 
     """Publish a server's new host name in DNS. `server` is the row from before the change."""
     if hostname is None:
         return
-    for nic in await servers.nics_of(db, server["id"]):
+    for nic in await servers.get_nics(db, server["id"]):
         if nic["port_id"]:
             await service.networks.rename_port(
                 db, nic["port_id"], binding_of(server), hostname.lower()
@@ -397,18 +401,18 @@ def address_entries(port: Port) -> list[Row]:
     return fixed + [{"addr": address, "type": "floating"} for address in port.floating]
 
 
-async def ports_of(db: Connection, service: Service, nics: Sequence[Row]) -> dict[str, Port]:
+async def get_ports(db: Connection, service: Service, nics: Sequence[Row]) -> dict[str, Port]:
     """Return the interfaces' ports by ID, omitting any that left their server."""
     owners = {nic["port_id"]: nic["server_id"] for nic in nics if nic["port_id"]}
     port_list = await service.networks.ports(db, list(owners)) if owners else []
     return {port.id: port for port in port_list if port.device_id == owners[port.id]}
 
 
-async def addresses_of(
+async def get_addresses(
     db: Connection, service: Service, nics: Sequence[Row]
 ) -> dict[str, list[tuple[str, Subnet]]]:
     """Return the interfaces' fixed addresses with their subnets, by port ID."""
-    ports = await ports_of(db, service, nics)
+    ports = await get_ports(db, service, nics)
     subnet_ids = {subnet_id for port in ports.values() for subnet_id, _ in port.addresses}
     subnets = await service.networks.subnets(db, subnet_ids)
     return {
@@ -463,7 +467,7 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
 
 async def bind_nics(db: Connection, service: Service, server: Row) -> None:
     """Bind all of a server's ports to its host."""
-    for nic in await servers.nics_of(db, server["id"]):
+    for nic in await servers.get_nics(db, server["id"]):
         if nic["port_id"] is None or nic["requested"].get("bound") != server["host"]:
             await claim_nic(db, service, server, nic)
 
@@ -475,7 +479,7 @@ async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -
     """
     if nic["port_id"]:
         host = await hosts.get_by_name(db, server["host"] or "")
-        host_is_responsive = host is None or hosts.alive(service, host)
+        host_is_responsive = host is None or hosts.is_alive(service, host)
         # A port that has not yet moved with its server may still be in use by a guest on the old
         # host.
         bound_to_host = nic["requested"].get("bound") == server["host"]
@@ -503,8 +507,8 @@ async def release_all(db: Connection, service: Service, server: Row, *, at_end: 
     If `at_end` is set, volumes marked `delete_on_termination` are deleted. Otherwise only volumes
     created for the server are deleted.
     """
-    for disk in await servers.disks_of(db, server["id"]):
+    for disk in await servers.get_disks(db, server["id"]):
         goes = disk["delete_with_server"] if at_end else was_created_for_server(disk)
         await release_disk(db, service, server, disk, with_volume=goes)
-    for nic in await servers.nics_of(db, server["id"]):
+    for nic in await servers.get_nics(db, server["id"]):
         await release_nic(db, service, server, nic)

@@ -24,11 +24,11 @@ async def _find_device(job: ServerJob, kind: str) -> Row | None:
     return next((device for device in device_rows if device["id"] == job.asked["part_id"]), None)
 
 
-async def _nothing(db: Connection) -> None:
+async def _no_op(db: Connection) -> None:
     del db
 
 
-def concluding(job: ServerJob, row: Row) -> Finish:
+def success_callback(job: ServerJob, row: Row) -> Finish:
     """Return a finish callback that records the action as successful."""
 
     async def finish(db: Connection) -> None:
@@ -62,11 +62,11 @@ async def attach_disk(service: Service, work: Row) -> Finish:
     row = await job.server()
     disk = await _find_device(job, "disk")
     if disk is None:
-        return _nothing
+        return _no_op
     # Reserve the volume until the server has a host again.
     if row["vm_state"] in SHELVED or not row["host"]:
-        await devices.hold_disk(job, disk)
-        return concluding(job, row)
+        await devices.reserve_disk(job, disk)
+        return success_callback(job, row)
     await devices.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
     if row["present"]:
@@ -74,7 +74,7 @@ async def attach_disk(service: Service, work: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         await devices.complete(db, service, job.server_id)
-        await concluding(job, row)(db)
+        await success_callback(job, row)(db)
 
     return finish
 
@@ -99,7 +99,7 @@ async def detach_disk(service: Service, work: Row) -> Finish:
             # If the host is unresponsive, close the export without its confirmation.
             await job.until(partial(lacks_disk, attachment_id), or_silent=True)
         await devices.drop_disk(job, disk, with_volume=False)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
@@ -114,12 +114,12 @@ async def attach_nic(service: Service, work: Row) -> Finish:
     row = await job.server()
     nic = await _find_device(job, "nic")
     if nic is None:
-        return _nothing
+        return _no_op
     if row["host"] and row["present"]:
         port_id = nic["port_id"]
         await job.until(lambda server_row: port_id in server_row["observed"]["interfaces"])
         await job.change_nic(nic["id"], plugged=True)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
@@ -146,7 +146,7 @@ async def detach_nic(service: Service, work: Row) -> Finish:
             )
         async with job.writing() as db:
             await devices.release_nic(db, service, row, nic)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def grow_disk(service: Service, work: Row) -> Finish:
@@ -161,7 +161,7 @@ async def grow_disk(service: Service, work: Row) -> Finish:
                 server_row["observed_command"] >= number or server_row["power"] != "running"
             )
         )
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 HANDLERS = {

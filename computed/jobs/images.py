@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from computed.db import servers
 from computed.jobs import devices, quiesce
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
 from core.api.context import RequestContext
 from core.errors import NotFound, Refused
@@ -24,7 +24,7 @@ from core.sql.rows import Row
 SNAPSHOT_NAME = "server-image-"
 
 
-async def image_of(job: ServerJob, image_id: str) -> None:
+async def fill_image(job: ServerJob, image_id: str) -> None:
     """Fill a queued image with the current contents of the server's root disk.
 
     Raises:
@@ -43,7 +43,7 @@ async def image_of(job: ServerJob, image_id: str) -> None:
                     db, owner, root["volume_id"], SNAPSHOT_NAME + image_id
                 )
                 await job.remember(db, snapshot_id=snapshot.id)
-        await ready(job, owner, [job.asked["snapshot_id"]])
+        await wait_for_snapshots(job, owner, [job.asked["snapshot_id"]])
 
     if not job.asked.get("filled"):
         await quiesce.take_snapshots(job, take, started="snapshot_id" in job.asked)
@@ -51,12 +51,14 @@ async def image_of(job: ServerJob, image_id: str) -> None:
             snapshot = await service.volumes.snapshot(db, owner, job.asked["snapshot_id"])
             await service.images.fill(db, image_id, snapshot.location)
             await job.remember(db, filled=True)
-    await _active(job, image_id)
+    await _wait_until_active(job, image_id)
     async with job.writing() as db:
         await service.volumes.snapshot_delete(db, owner, job.asked["snapshot_id"])
 
 
-async def ready(job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[str]) -> None:
+async def wait_for_snapshots(
+    job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[str]
+) -> None:
     """Wait until snapshots are available, or raise Refused if one fails."""
     for snapshot_id in snapshot_ids:
         for attempt in range(10_000):
@@ -70,7 +72,7 @@ async def ready(job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[st
             await job.patience(attempt)
 
 
-async def _active(job: ServerJob, image_id: str) -> None:
+async def _wait_until_active(job: ServerJob, image_id: str) -> None:
     """Wait until an image is active, which means that it has its contents."""
     for attempt in range(10_000):
         async with job.service.database.read() as db:
@@ -90,14 +92,14 @@ async def create(service: Service, work: Row) -> Finish:
     """Create an image of a server without stopping it."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
-    await image_of(job, job.asked["image_id"])
+    await fill_image(job, job.asked["image_id"])
     rota = job.asked.get("backup")
 
     async def finish(db: Connection) -> None:
         if rota is not None:
             await rotate(db, service, job.server_id, rota["backup_type"], rota["rotation"])
         row = await rows.by_id(db, servers.TABLE, job.server_id)
-        await ended(job, db, (row or {})["vm_state"])
+        await finish_action(job, db, (row or {})["vm_state"])
 
     return finish
 
@@ -128,7 +130,7 @@ async def rotate(db: Connection, service: Service, server_id: str, kind: str, ke
         await rows.delete(db, table, table.c.id == backup["id"])
 
 
-async def of_volumes(
+async def start_volume_snapshots(
     db: Connection, service: Service, context: RequestContext, row: Row, name: str
 ) -> tuple[dict[str, str], list[str]]:
     """Start the snapshots for an image of a volume-backed server.
@@ -143,8 +145,12 @@ async def of_volumes(
         Refused: The snapshot quota is exceeded.
     """
     mapping, snapshot_ids = [], []
-    for disk in await servers.disks_of(db, row["id"]):
-        if disk["hidden"] or disk["volume_id"] is None or disk["source"] in devices.PASSING:
+    for disk in await servers.get_disks(db, row["id"]):
+        if (
+            disk["hidden"]
+            or disk["volume_id"] is None
+            or disk["source"] in devices.TEMPORARY_SOURCES
+        ):
             continue
         title = f"snapshot for {name[:200]}"
         snapshot = await service.volumes.snapshot_create(
@@ -160,7 +166,7 @@ async def of_volumes(
     return properties, snapshot_ids
 
 
-async def create_of_volumes(service: Service, work: Row) -> Finish:
+async def create_volume_backed_image(service: Service, work: Row) -> Finish:
     """Wait for the snapshots of a volume-backed image, then activate the image."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
@@ -170,7 +176,7 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
             async with job.writing() as db:
                 await service.volumes.snapshots_start(db, job.asked["snapshot_ids"])
                 await job.remember(db, started=True)
-        await ready(job, service.context(), job.asked["snapshot_ids"])
+        await wait_for_snapshots(job, service.context(), job.asked["snapshot_ids"])
 
     await quiesce.take_snapshots(job, take, started=job.asked.get("started", False))
 
@@ -179,9 +185,11 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
         try:
             await service.images.fill_empty(db, job.asked["image_id"])
         except NotFound:  # The image was deleted meanwhile; the user keeps its snapshots.
-            await ended(job, db, (row or {})["vm_state"], error="the image no longer exists")
+            await finish_action(
+                job, db, (row or {})["vm_state"], error="the image no longer exists"
+            )
         else:
-            await ended(job, db, (row or {})["vm_state"])
+            await finish_action(job, db, (row or {})["vm_state"])
 
     return finish
 
@@ -212,11 +220,11 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is not None:
-        await ended(job, db, row["vm_state"], error=reason)
-    await drop(db, service, job.asked)
+        await finish_action(job, db, row["vm_state"], error=reason)
+    await delete_unfinished_image(db, service, job.asked)
 
 
-async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:
+async def cancel_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:
     """Cancel a server's jobs, except deletion, so that their workers cannot write.
 
     Only jobs whose kind starts with `kinds` are cancelled.
@@ -226,16 +234,18 @@ async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str 
     table = servers.JOBS.table
     for work in await rows.filter_by(db, table, subject_id=server_id):
         if work["kind"] in HANDLERS:
-            await drop(db, service, work["parameters"])
+            await delete_unfinished_image(db, service, work["parameters"])
         elif work["kind"] == "server.shelve" and work["parameters"].get("image_id"):
-            await drop(db, service, work["parameters"], done=True)
+            await delete_unfinished_image(db, service, work["parameters"], done=True)
         elif work["kind"] == "server.reimage":
             await devices.follow_volume(db, service, server_id, work["parameters"])
     ending = table.c.kind.startswith(kinds), table.c.kind != "server.delete"
     await rows.delete(db, table, table.c.subject_id == server_id, *ending)
 
 
-async def drop(db: Connection, service: Service, job_params: Row, *, done: bool = False) -> None:
+async def delete_unfinished_image(
+    db: Connection, service: Service, job_params: Row, *, done: bool = False
+) -> None:
     """Delete an unfinished image and the snapshots taken for it.
 
     An image that already has its contents is kept unless `done` is set, because users wait only for
@@ -250,5 +260,5 @@ async def drop(db: Connection, service: Service, job_params: Row, *, done: bool 
 
 HANDLERS = {
     "server.image": JobHandler(create, on_failure),
-    "server.volumes_image": JobHandler(create_of_volumes, on_failure),
+    "server.volumes_image": JobHandler(create_volume_backed_image, on_failure),
 }

@@ -9,8 +9,8 @@ from computed import states
 from computed.contract import RUNNING, STOPPED
 from computed.db import claims, servers
 from computed.jobs import devices
-from computed.jobs.images import drop, image_of
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
+from computed.jobs.images import delete_unfinished_image, fill_image
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -21,7 +21,7 @@ MIGRATIONS = tables.migration
 ENDED = frozenset({"confirmed", "reverted", "done", "error"})
 
 
-async def settle(job: ServerJob, host: str) -> None:
+async def define_on_host(job: ServerJob, host: str) -> None:
     """Connect a server's disks and ports to a host and define the guest there.
 
     The guest must have left its previous host. Every job that starts a server in ERROR does this
@@ -38,9 +38,9 @@ async def settle(job: ServerJob, host: str) -> None:
     await devices.connect_disks(job, host, arrive)
 
 
-async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
-    """Run `settle`, then wait until the guest is on or off as requested."""
-    await settle(job, host)
+async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None:
+    """Run `define_on_host`, then wait until the guest is on or off as requested."""
+    await define_on_host(job, host)
     await (job.on() if power_on else job.off())
     await devices.complete_disks(job)
 
@@ -56,22 +56,26 @@ async def resize(service: Service, work: Row) -> Finish:
     if row["flavor"] != params["flavor"] or row["host"] != params["host"]:
         await job.change(task_state="resize_migrating")
         await job.off()
-        await devices.fit_disks(job, params["flavor"])
+        await devices.resize_local_disks(job, params["flavor"])
         if row["host"] != params["host"]:
             await job.change(present=False)
             await job.until_gone()
-        await _take_size(job, row, params["flavor"], params["host"], params["migration_id"])
+        await _apply_flavor(job, row, params["flavor"], params["host"], params["migration_id"])
     await job.change(task_state="resize_finish")
-    await bring(job, params["host"], power_on=params["was"] == states.ACTIVE)
+    await bring_up_on_host(job, params["host"], power_on=params["was"] == states.ACTIVE)
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, params["migration_id"], "finished")
-        await ended(job, db, states.RESIZED, launched_us=service.now_us(), fault=None, progress=100)
+        await _set_migration_status(db, service, params["migration_id"], "finished")
+        await finish_action(
+            job, db, states.RESIZED, launched_us=service.now_us(), fault=None, progress=100
+        )
 
     return finish
 
 
-async def _take_size(job: ServerJob, row: Row, flavor: Row, host: str, migration_id: str) -> None:
+async def _apply_flavor(
+    job: ServerJob, row: Row, flavor: Row, host: str, migration_id: str
+) -> None:
     async with job.service.database.write() as db:
         columns = {
             "flavor": flavor,
@@ -81,11 +85,13 @@ async def _take_size(job: ServerJob, row: Row, flavor: Row, host: str, migration
             "host": host,
             "observed_power": row["observed_power"] if host == row["host"] else "absent",
         }
-        await _migration(db, job.service, migration_id, "post-migrating")
+        await _set_migration_status(db, job.service, migration_id, "post-migrating")
         await servers.change(db, job.service, job.server_id, **columns)
 
 
-async def _migration(db: Connection, service: Service, migration_id: str, status: str) -> None:
+async def _set_migration_status(
+    db: Connection, service: Service, migration_id: str, status: str
+) -> None:
     changes = {"status": status, "updated_us": service.now_us()}
     await rows.update(db, MIGRATIONS, migration_id, changes)
 
@@ -96,9 +102,11 @@ async def on_resize_failure(service: Service, db: Connection, work: Row, reason:
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
-    await _end_move(db, service, row, job.asked["migration_id"], moved=bool(row["old_flavor"]))
+    await _fail_migration(
+        db, service, row, job.asked["migration_id"], moved=bool(row["old_flavor"])
+    )
     failure = row["observed_fault"] or reason
-    await ended(
+    await finish_action(
         job,
         db,
         states.ERROR,
@@ -109,7 +117,7 @@ async def on_resize_failure(service: Service, db: Connection, work: Row, reason:
     )
 
 
-async def _end_move(
+async def _fail_migration(
     db: Connection, service: Service, row: Row, migration_id: str, *, moved: bool
 ) -> None:
     """Mark a migration as failed, keeping only the claim for the current placement."""
@@ -118,14 +126,14 @@ async def _end_move(
         await claims.release(db, service, row["id"])
         await claims.move(db, service, migration_id, row["id"], owner=owner)
     await claims.release(db, service, migration_id)
-    await _migration(db, service, migration_id, "error")
+    await _set_migration_status(db, service, migration_id, "error")
 
 
-async def end_moves(db: Connection, service: Service, row: Row) -> None:
+async def fail_open_migrations(db: Connection, service: Service, row: Row) -> None:
     """Fail a server's open migrations, so that none can continue, confirm or revert."""
     for migration in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
         if migration["status"] not in ENDED:
-            await _end_move(
+            await _fail_migration(
                 db, service, row, migration["id"], moved=migration["status"] != "pre-migrating"
             )
 
@@ -155,12 +163,12 @@ async def revert(service: Service, work: Row) -> Finish:
                 old_host=None,
                 observed_power=row["observed_power"] if row["host"] == params["host"] else "absent",
             )
-    await bring(job, params["host"], power_on=params["power_on"])
+    await bring_up_on_host(job, params["host"], power_on=params["power_on"])
     end = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, params["migration_id"], "reverted")
-        await ended(job, db, end, launched_us=service.now_us())
+        await _set_migration_status(db, service, params["migration_id"], "reverted")
+        await finish_action(job, db, end, launched_us=service.now_us())
 
     return finish
 
@@ -179,9 +187,9 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     failure = (row or {}).get("observed_fault") or reason
-    await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
+    await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
     if job.asked.get("migration_id"):
-        await _migration(db, service, job.asked["migration_id"], "error")
+        await _set_migration_status(db, service, job.asked["migration_id"], "error")
 
 
 async def evacuate(service: Service, work: Row) -> Finish:
@@ -192,12 +200,12 @@ async def evacuate(service: Service, work: Row) -> Finish:
     """
     job = ServerJob(service, work)
     params = job.asked
-    await bring(job, params["host"], power_on=params["power_on"])
+    await bring_up_on_host(job, params["host"], power_on=params["power_on"])
     end = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
-        await _migration(db, service, params["migration_id"], "done")
-        await ended(job, db, end, launched_us=service.now_us(), fault=None)
+        await _set_migration_status(db, service, params["migration_id"], "done")
+        await finish_action(job, db, end, launched_us=service.now_us(), fault=None)
 
     return finish
 
@@ -213,20 +221,20 @@ async def shelve(service: Service, work: Row) -> Finish:
         await job.off()
         if job.asked.get("image_id"):
             await job.change(task_state="shelving_image_uploading")
-            await image_of(job, job.asked["image_id"])
+            await fill_image(job, job.asked["image_id"])
         await job.change(task_state="shelving_offloading", present=False)
     await job.until_gone()
     for disk in await job.disks():
-        await devices.hold_disk(job, disk)
+        await devices.reserve_disk(job, disk)
     async with job.writing() as db:
         nowhere = {**await servers.get(db, job.server_id), "host": None}
-        for nic in await servers.nics_of(db, job.server_id):
+        for nic in await servers.get_nics(db, job.server_id):
             if nic["port_id"]:
                 await devices.claim_nic(db, service, nowhere, nic)
 
     async def finish(db: Connection) -> None:
         await claims.release(db, service, job.server_id)
-        await ended(job, db, states.OFFLOADED, host=None, power=STOPPED, commands=[])
+        await finish_action(job, db, states.OFFLOADED, host=None, power=STOPPED, commands=[])
 
     return finish
 
@@ -235,7 +243,7 @@ async def on_shelve_failure(service: Service, db: Connection, work: Row, reason:
     """Put the server in ERROR and delete the image, since the disk is still intact."""
     row = await rows.by_id(db, servers.TABLE, work["subject_id"])
     if row is not None and work["parameters"].get("image_id"):
-        await drop(db, service, work["parameters"], done=True)
+        await delete_unfinished_image(db, service, work["parameters"], done=True)
         await servers.change(db, service, row["id"], hints=without_image(row))
     await on_failure(service, db, work, reason)
 
@@ -249,13 +257,13 @@ async def unshelve(service: Service, work: Row) -> Finish:
     """Start a shelved server on its new host and delete the shelved image."""
     job = ServerJob(service, work)
     row = await job.server()
-    await bring(job, row["host"], power_on=True)
+    await bring_up_on_host(job, row["host"], power_on=True)
 
     async def finish(db: Connection) -> None:
         if job.asked.get("image_id"):
             await service.images.delete(db, job.asked["image_id"])
         columns: Row = {"hints": without_image(row), "power": RUNNING}
-        await ended(job, db, states.ACTIVE, launched_us=service.now_us(), **columns)
+        await finish_action(job, db, states.ACTIVE, launched_us=service.now_us(), **columns)
 
     return finish
 
@@ -269,7 +277,7 @@ async def on_unshelve_failure(service: Service, db: Connection, work: Row, reaso
         "commands": [],
         "fault": fault_of(service, reason),
     }
-    if await ended(job, db, states.OFFLOADED, error=reason, **columns):
+    if await finish_action(job, db, states.OFFLOADED, error=reason, **columns):
         await servers.change(db, service, job.server_id, task_state="shelving_offloading")
         await servers.add_followup_job(db, service, work, "server.shelve")
 

@@ -6,14 +6,22 @@ from computed import states
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_off, is_on
+from computed.jobs.move import bring_up_on_host
+from computed.jobs.server_job import (
+    Finish,
+    JobHandler,
+    ServerJob,
+    fault_of,
+    finish_action,
+    is_off,
+    is_on,
+)
 from computed.service import Service
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
+VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 
 
 async def power(service: Service, work: Row) -> Finish:
@@ -22,7 +30,7 @@ async def power(service: Service, work: Row) -> Finish:
     goal, number = job.asked["power"], job.asked["number"]
     row = await job.server()
     if goal == RUNNING and not await has_all_devices(job, row):
-        await bring(job, row["host"], power_on=True)
+        await bring_up_on_host(job, row["host"], power_on=True)
 
     def reached(row: Row) -> bool:
         if goal == STOPPED:
@@ -32,10 +40,10 @@ async def power(service: Service, work: Row) -> Finish:
         return bool(row["observed_power"] == goal)
 
     await job.until(reached)
-    end = BY_POWER.get(goal, states.STOPPED)
+    end = VM_STATE_BY_POWER.get(goal, states.STOPPED)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, end, fault=None)
+        await finish_action(job, db, end, fault=None)
 
     return finish
 
@@ -74,11 +82,11 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     if row is None:
         return
     observed_power = row["observed_power"]
-    power_now = observed_power if observed_power in BY_POWER else STOPPED
-    await ended(
+    power_now = observed_power if observed_power in VM_STATE_BY_POWER else STOPPED
+    await finish_action(
         job,
         db,
-        BY_POWER.get(observed_power, states.STOPPED),
+        VM_STATE_BY_POWER.get(observed_power, states.STOPPED),
         error=row["observed_fault"] or reason,
         fault=fault_of(service, row["observed_fault"] or reason),
         power=power_now,

@@ -10,9 +10,9 @@ from functools import partial
 from computed import states
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring
+from computed.jobs.move import bring_up_on_host
 from computed.jobs.rescue_rebuild import lacks_disk, on_power_failure
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
 from core.errors import Refused
 from core.sql.database import Connection
@@ -29,17 +29,17 @@ async def rebuild(service: Service, work: Row) -> Finish:
     await job.off()
     if job.asked["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
-        await _begin_again(job, job.asked["image_id"])
+        await _reimage_root_volume(job, job.asked["image_id"])
         async with job.writing() as db:
             await devices.follow_volume(db, service, job.server_id, job.asked)
             spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
             await servers.change(db, service, job.server_id, **spawning)
-    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
+    await bring_up_on_host(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await ended(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -48,7 +48,7 @@ async def _root(job: ServerJob) -> Row:
     return next(disk for disk in await job.disks() if disk["boot_index"] == 0)
 
 
-async def _begin_again(job: ServerJob, image_id: str) -> None:
+async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
     """Reimage the root volume, which stays reserved for the server meanwhile.
 
     Raises:
@@ -61,7 +61,7 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
         await devices.disconnect_disk(job, disk)
         async with job.writing() as db:
             row = await servers.get(db, job.server_id)
-            for server_disk in await servers.disks_of(db, job.server_id):
+            for server_disk in await servers.get_disks(db, job.server_id):
                 await devices.claim_disk(db, job.service, row, server_disk)
             service_context = job.service.context()
             promised = await job.service.volumes.reimage(

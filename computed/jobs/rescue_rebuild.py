@@ -8,8 +8,8 @@ from computed import states
 from computed.contract import STOPPED
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring, settle
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
+from computed.jobs.move import bring_up_on_host, define_on_host
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from core.sql import rows
 from core.sql.database import Connection
@@ -24,7 +24,7 @@ async def rescue(service: Service, work: Row) -> Finish:
     # Otherwise the guest would first boot from the disk that needs rescuing.
     if not row["present"]:
         await job.off()
-    await settle(job, row["host"])
+    await define_on_host(job, row["host"])
     if row["rescue"] is None:
         await job.off()
         await job.change(rescue={"disk_id": disk_id})
@@ -32,7 +32,7 @@ async def rescue(service: Service, work: Row) -> Finish:
     await devices.complete_disks(job)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, states.RESCUED)
+        await finish_action(job, db, states.RESCUED)
 
     return finish
 
@@ -41,7 +41,9 @@ async def on_rescue_failure(service: Service, db: Connection, work: Row, reason:
     """Put the server in ERROR and add a job that deletes the rescue disk."""
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
-    await ended(job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED)
+    await finish_action(
+        job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED
+    )
     await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["disk_id"])
 
 
@@ -58,7 +60,7 @@ async def unrescue(service: Service, work: Row) -> Finish:
             await devices.drop_disk(job, disk, with_volume=True)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, states.ACTIVE)
+        await finish_action(job, db, states.ACTIVE)
 
     return finish
 
@@ -68,7 +70,7 @@ async def on_power_failure(service: Service, db: Connection, work: Row, reason: 
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     failure = (row or {}).get("observed_fault") or reason
-    await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
+    await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
 async def rebuild(service: Service, work: Row) -> Finish:
@@ -86,7 +88,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
         now = await _row(job, disk_id)
         now["size_gb"] = ready_disk["size_gb"]
         await devices.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
-    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
+    await bring_up_on_host(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await devices.drop_disk(job, disk, with_volume=True)
@@ -94,7 +96,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await ended(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -108,7 +110,7 @@ async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
 
     The host must never receive both, because they share a device name.
     """
-    for disk in await servers.disks_of(db, server_id):
+    for disk in await servers.get_disks(db, server_id):
         if disk["id"] == disk_id:
             await rows.update(db, servers.DISKS, disk_id, {"boot_index": 0, "position": 0})
         elif disk["boot_index"] == 0:
@@ -123,8 +125,8 @@ async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason
     """
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rebuilt: {reason}")
-    await ended(job, db, states.ERROR, error=reason, fault=fault)
-    for disk in await servers.disks_of(db, job.server_id):
+    await finish_action(job, db, states.ERROR, error=reason, fault=fault)
+    for disk in await servers.get_disks(db, job.server_id):
         fresh = disk["id"] == job.asked["disk_id"] and disk["boot_index"] != 0
         # Restore the image attributes, which must match the disk that the guest boots from.
         if fresh:
@@ -137,7 +139,7 @@ async def image_of_disk(db: Connection, row: Row) -> Row:
     """Return the image columns to restore if a rebuild has not yet swapped the disk."""
     table = servers.JOBS.table
     for work in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
-        for disk in await servers.disks_of(db, row["id"]):
+        for disk in await servers.get_disks(db, row["id"]):
             if disk["id"] == work["parameters"]["disk_id"] and disk["boot_index"] != 0:
                 return dict(work["parameters"].get("before", {}))
     return {}

@@ -26,7 +26,7 @@ SILENT_US = 30_000_000  # Stop waiting for a host that has not reported for this
 LOST_US = 20_000_000
 # A poll normally takes 1 s. A gap this long means that this process was paused and could not
 # receive reports.
-NAP_US = 5_000_000
+PAUSE_GAP_US = 5_000_000
 POLL_S = 0.05
 POLL_S_MAX = 0.5
 
@@ -73,22 +73,22 @@ class ServerJob:
     async def disks(self) -> list[Row]:
         """Return the server's disk rows."""
         async with self.service.database.read() as db:
-            return await servers.disks_of(db, self.server_id)
+            return await servers.get_disks(db, self.server_id)
 
     async def staying_disks(self) -> list[Row]:
         """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
-            leaving = await servers.leaving_disks(db, self.server_id)
+            leaving = await servers.detaching_disk_ids(db, self.server_id)
             return [
                 disk
-                for disk in await servers.disks_of(db, self.server_id)
+                for disk in await servers.get_disks(db, self.server_id)
                 if disk["id"] not in leaving
             ]
 
     async def nics(self) -> list[Row]:
         """Return the server's interface rows."""
         async with self.service.database.read() as db:
-            return await servers.nics_of(db, self.server_id)
+            return await servers.get_nics(db, self.server_id)
 
     async def change(self, **columns: Any) -> None:
         """Update the server row and notify its host."""
@@ -136,7 +136,7 @@ class ServerJob:
             mark = feed.mark
             row = await self.server()
             now_us = self.service.now_us()
-            waited_us = waited_us + now_us - before_us if now_us - before_us < NAP_US else 0
+            waited_us = waited_us + now_us - before_us if now_us - before_us < PAUSE_GAP_US else 0
             before_us = now_us
             if holds(row) or (enough_us and waited_us > enough_us):
                 return row
@@ -190,7 +190,7 @@ def is_on(row: Row, number: int) -> bool:
     return bool(row["observed_power"] == "running" and row["observed_command"] >= number)
 
 
-async def ended(
+async def finish_action(
     job: ServerJob, db: Connection, vm_state: str, *, error: str = "", **columns: Any
 ) -> bool:
     """Record the end of an action and set the server's final state.
@@ -217,6 +217,6 @@ def fault_of(service: Service, message: str, code: int = 500) -> Row:
     return {"code": code, "message": message[:1000], "created_us": service.now_us()}
 
 
-def busy(message: str) -> Unavailable:
+def retry_error(message: str) -> Unavailable:
     """Return an `Unavailable` error that causes the job to be retried."""
     return Unavailable("Busy", message)

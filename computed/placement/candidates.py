@@ -15,7 +15,7 @@ from computed.scheduler.filters import Inventory
 COMBINATIONS_MAX = 1000
 
 
-class Offer(NamedTuple):
+class ProviderSummary(NamedTuple):
     """A resource provider with its inventories, traits and aggregates."""
 
     id: str
@@ -52,7 +52,7 @@ class Candidate(NamedTuple):
     mappings: Mapping[str, tuple[str, ...]]
 
 
-def can_allocate(offer: Offer, name: str, amount: int) -> bool:
+def can_allocate(offer: ProviderSummary, name: str, amount: int) -> bool:
     """Return True if a provider can allocate `amount` of the resource class `name`."""
     stock = offer.stocks.get(name)
     if stock is None or amount > stock.free:
@@ -61,7 +61,7 @@ def can_allocate(offer: Offer, name: str, amount: int) -> bool:
     return least <= amount <= stock.max_unit and amount % step == 0
 
 
-def matches_group(offer: Offer, group: Group) -> bool:
+def matches_group(offer: ProviderSummary, group: Group) -> bool:
     """Return True if a provider meets a group's trait and aggregate constraints."""
     return (
         all(any_of & offer.traits for any_of in group.required)
@@ -71,7 +71,9 @@ def matches_group(offer: Offer, group: Group) -> bool:
     )
 
 
-def spread(tree: Sequence[Offer], group: Group) -> Iterator[dict[str, str]]:
+def unnumbered_group_mappings(
+    tree: Sequence[ProviderSummary], group: Group
+) -> Iterator[dict[str, str]]:
     """Yield each mapping of class to provider that satisfies the unnumbered group."""
     if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
         return
@@ -91,7 +93,7 @@ def spread(tree: Sequence[Offer], group: Group) -> Iterator[dict[str, str]]:
         yield dict(zip(names, combination, strict=True))
 
 
-def providers_for_numbered_group(tree: Sequence[Offer], group: Group) -> list[str]:
+def providers_for_numbered_group(tree: Sequence[ProviderSummary], group: Group) -> list[str]:
     """Return the IDs of the providers in a tree that can satisfy a numbered group."""
     if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
         return []
@@ -104,10 +106,10 @@ def providers_for_numbered_group(tree: Sequence[Offer], group: Group) -> list[st
 
 
 def candidates(
-    offers: Sequence[Offer], groups: Sequence[Group], *, isolate: bool = False
+    offers: Sequence[ProviderSummary], groups: Sequence[Group], *, isolate: bool = False
 ) -> list[Candidate]:
     """Return all allocation candidates, ordered by provider tree."""
-    trees: dict[str, list[Offer]] = {}
+    trees: dict[str, list[ProviderSummary]] = {}
     for offer in offers:
         trees.setdefault(offer.root_id, []).append(offer)
     plain = [group for group in groups if not group.suffix]
@@ -115,7 +117,9 @@ def candidates(
     results: list[Candidate] = []
     for root_id in sorted(trees):
         tree = trees[root_id]
-        ways: list[list[dict[str, str] | str]] = [list(spread(tree, group)) for group in plain]
+        ways: list[list[dict[str, str] | str]] = [
+            list(unnumbered_group_mappings(tree, group)) for group in plain
+        ]
         ways += [list(providers_for_numbered_group(tree, group)) for group in numbered]
         for choice in itertools.islice(itertools.product(*ways), COMBINATIONS_MAX):
             candidate = _candidate(tree, root_id, [*plain, *numbered], choice, isolate=isolate)
@@ -125,7 +129,7 @@ def candidates(
 
 
 def _candidate(
-    tree: Sequence[Offer],
+    tree: Sequence[ProviderSummary],
     root_id: str,
     groups: Sequence[Group],
     choice: Sequence[dict[str, str] | str],

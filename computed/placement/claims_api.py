@@ -9,9 +9,9 @@ import sqlalchemy as sa
 
 from computed.api.schemas import uuid
 from computed.db import claims
-from computed.placement.candidates import Candidate, Group, Offer, candidates
-from computed.placement.fault import concurrent
-from computed.placement.query import AMOUNT_MAX, groups_of, offers
+from computed.placement.candidates import Candidate, Group, ProviderSummary, candidates
+from computed.placement.fault import concurrent_update
+from computed.placement.query import AMOUNT_MAX, groups_of, load_provider_summaries
 from computed.service import Service
 from computed.tables import provider as tables
 from core.api.call import ApiRequest
@@ -59,7 +59,7 @@ class Allocations:
         call.allow()
         name = call.variables["consumer_id"]
         async with self._database.read() as db:
-            amounts = await claims.of(db, name)
+            amounts = await claims.get_allocations(db, name)
             consumer = await rows.by_id(db, tables.consumer, name)
             generations = await self._generations(db, amounts)
         by_provider = {
@@ -123,9 +123,9 @@ class Allocations:
             if "consumer_generation" not in fields:
                 raise bad_request("'consumer_generation' is a required property")
             if fields["consumer_generation"] != (consumer["generation"] if consumer else None):
-                raise concurrent(f"Consumer {name}")
-        current = await claims.of(db, name)
-        by_id = {offer.id: offer for offer in await offers(db)}
+                raise concurrent_update(f"Consumer {name}")
+        current = await claims.get_allocations(db, name)
+        by_id = {offer.id: offer for offer in await load_provider_summaries(db)}
         for provider_id, resources in desired.items():
             offer = by_id.get(provider_id)
             if offer is None:
@@ -170,7 +170,7 @@ class Allocations:
         call.allow()
         name = call.variables["consumer_id"]
         async with self._database.write() as db:
-            if not await claims.of(db, name):
+            if not await claims.get_allocations(db, name):
                 raise Fault(404, f"No allocations for consumer '{name[:80]}'")
             await claims.release(db, self._service, name)
 
@@ -185,7 +185,7 @@ class Allocations:
             raise bad_request("Invalid query string parameters: group_policy")
         limit = call.query.limit()
         async with self._database.read() as db:
-            provider_offers = await offers(db)
+            provider_offers = await load_provider_summaries(db)
         matches = candidates(provider_offers, groups, isolate=policy == "isolate")
         matches = matches if limit is None else matches[: max(1, limit)]
         roots = {candidate.root_id for candidate in matches}
@@ -216,7 +216,9 @@ class Allocations:
             }
         }
 
-    def _summary(self, call: ApiRequest, offer: Offer, groups: list[Group]) -> dict[str, Any]:
+    def _summary(
+        self, call: ApiRequest, offer: ProviderSummary, groups: list[Group]
+    ) -> dict[str, Any]:
         requested_classes = {name for group in groups for name in group.resources}
         resources = {
             name: {

@@ -37,6 +37,6 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode({"errors": [error]}))
 
 
-def concurrent(label: str) -> CodedFault:
+def concurrent_update(label: str) -> CodedFault:
     """Return a 409 fault for a resource that was changed concurrently."""
     return CodedFault(409, f"{label} has been changed concurrently: read it again.", CONCURRENT)

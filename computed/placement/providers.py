@@ -13,8 +13,8 @@ import sqlalchemy as sa
 from computed.api.schemas import name as name_shape
 from computed.api.schemas import uuid
 from computed.placement.candidates import can_allocate, matches_group
-from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent
-from computed.placement.query import groups_of, json_of, offer_of
+from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent_update
+from computed.placement.query import groups_of, json_of, load_provider_summary
 from computed.placement.standard import CLASSES, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
@@ -78,7 +78,7 @@ SET_TRAITS = ObjectSchema(
 FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_ratio")
 
 
-async def provider_of(db: Connection, name: str) -> Row:
+async def get_provider(db: Connection, name: str) -> Row:
     """Return a resource provider row, or raise Fault 404."""
     row = await rows.by_id(db, tables.provider, name)
     if row is None:
@@ -109,7 +109,7 @@ def render_inventory(row: Row) -> dict[str, Any]:
 def check_generation(row: Row, expected: int | None) -> None:
     """Raise Fault 409 if the caller's generation differs from the provider's."""
     if expected is not None and expected != row["generation"]:
-        raise concurrent(f"Resource provider {row['id']}")
+        raise concurrent_update(f"Resource provider {row['id']}")
 
 
 class Providers:
@@ -204,7 +204,7 @@ class Providers:
         groups = groups_of(call, numbered=False)
         if not groups:
             return True
-        offer = await offer_of(db, row)
+        offer = await load_provider_summary(db, row)
 
         group = groups[0]
         return matches_group(offer, group) and all(
@@ -251,7 +251,7 @@ class Providers:
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
-        return await provider_of(db, call.variables["provider_id"])
+        return await get_provider(db, call.variables["provider_id"])
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:

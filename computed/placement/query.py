@@ -8,7 +8,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from computed.api.schemas import UUID
-from computed.placement.candidates import Group, Offer
+from computed.placement.candidates import Group, ProviderSummary
 from computed.scheduler.filters import Inventory
 from computed.tables import provider as tables
 from core.api.body import decoded
@@ -121,12 +121,12 @@ def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
     ]
 
 
-async def offer_of(db: Connection, row: Row) -> Offer:
+async def load_provider_summary(db: Connection, row: Row) -> ProviderSummary:
     """Load one provider with its inventories, traits and aggregates."""
-    return (await offers(db, row["id"]))[0]
+    return (await load_provider_summaries(db, row["id"]))[0]
 
 
-async def offers(db: Connection, only: str = "") -> list[Offer]:
+async def load_provider_summaries(db: Connection, only: str = "") -> list[ProviderSummary]:
     """Load all providers, or the one with ID `only`, with inventories, traits and aggregates."""
 
     def where(column: sa.Column[Any]) -> list[sa.ColumnElement[bool]]:
@@ -146,7 +146,7 @@ async def offers(db: Connection, only: str = "") -> list[Offer]:
         member.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
     table = tables.provider
     return [
-        Offer(
+        ProviderSummary(
             row["id"],
             row["root_id"],
             row["parent_id"],

@@ -30,7 +30,7 @@ class Inventory(NamedTuple):
         return int((self.total - self.reserved) * self.ratio) - self.used
 
 
-NOTHING = Inventory(0, 0)
+EMPTY_INVENTORY = Inventory(0, 0)
 
 
 class HostView(NamedTuple):
@@ -120,7 +120,7 @@ def has_capacity(host: HostView, spec: RequestSpec) -> str:
     short: list[str] = []
     for name, unit in UNITS.items():
         requested = spec.resources.get(name, 0)
-        stock = host.stocks.get(name, NOTHING)
+        stock = host.stocks.get(name, EMPTY_INVENTORY)
         if requested > stock.max_unit:
             short.append(f"{requested} {unit} exceed the host's per-server maximum")
         elif requested > stock.free:
@@ -274,7 +274,7 @@ def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str,
     return {name: amount for name, amount in amounts.items() if amount}
 
 
-def needs_of(specs: Mapping[str, str], image: Mapping[str, str]) -> RequestSpec:
+def parse_requirements(specs: Mapping[str, str], image: Mapping[str, str]) -> RequestSpec:
     """Return the trait and aggregate requirements of extra specs and image properties."""
     required: set[str] = set()
     forbidden: set[str] = set()

@@ -22,7 +22,7 @@ async def build_request_spec(
 ) -> RequestSpec:
     """Return a server's scheduling requirements, including hints and group policy."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
-    needs = filters.needs_of(flavor["extra_specs"], properties)
+    needs = filters.parse_requirements(flavor["extra_specs"], properties)
     spec = needs._replace(
         resources=filters.resources_of(flavor, local_disk=bool(server["image_id"])),
         zone=server["pinned_zone"] or "",
@@ -75,7 +75,7 @@ async def select_and_claim(
     return verdict
 
 
-REASONS_KEPT = 200
+STORED_REASONS_MAX = 200
 
 
 async def record_result(
@@ -88,14 +88,14 @@ async def record_result(
     weighed = [reason for reason in verdict.reasons if reason[1] == "weight"]
     row = {
         "id": server_id,
-        "reasons": [list(reason) for reason in (weighed + refused)[:REASONS_KEPT]],
+        "reasons": [list(reason) for reason in (weighed + refused)[:STORED_REASONS_MAX]],
         "host": verdict.host.name if verdict.host else None,
         "created_us": service.now_us(),
     }
     await rows.insert(db, table, row)
 
 
-async def why(db: Connection, server_id: str) -> Row | None:
+async def get_result(db: Connection, server_id: str) -> Row | None:
     """Return the latest scheduling result for a server, if any.
 
     Each entry of `reasons` is a host, a filter name or `weight`, and a message.

@@ -9,7 +9,7 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request
 
 
-def decoded(call: ApiRequest) -> Any:
+def decode_json(call: ApiRequest) -> Any:
     """Return the body decoded as any JSON value, or raise Fault 400."""
     if not call.raw:
         raise bad_request("Body expected in request.")
@@ -21,12 +21,12 @@ def decoded(call: ApiRequest) -> Any:
 
 def json_object(call: ApiRequest) -> dict[str, Any]:
     """Return the body decoded as a JSON object, or raise Fault 400."""
-    value = decoded(call)
+    value = decode_json(call)
     if not isinstance(value, dict):
         raise bad_request("Expected a JSON object in the request body.")
     return value
 
 
-def kind(call: ApiRequest) -> str:
+def media_type(call: ApiRequest) -> str:
     """Return the body's media type in lower case, without parameters."""
     return (call.request.header("content-type") or "").partition(";")[0].strip().lower()

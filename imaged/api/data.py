@@ -11,7 +11,7 @@ from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
 from imaged import access, limits, quota, states
-from imaged.api.body import kind
+from imaged.api.body import media_type
 from imaged.content import Contents
 from imaged.ingest.upload import Claim, Uploader
 from imaged.service import STORE, Service
@@ -21,7 +21,7 @@ RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 CONTENT_RANGE = re.compile(r"bytes (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)")
 
 
-class Part(NamedTuple):
+class ByteRange(NamedTuple):
     """Byte range of an image. `whole` is True if no range was requested."""
 
     offset: int
@@ -29,14 +29,14 @@ class Part(NamedTuple):
     whole: bool
 
 
-def part_of(size: int, range_header: str | None, content_range: str | None) -> Part:
+def requested_range(size: int, range_header: str | None, content_range: str | None) -> ByteRange:
     """Return the byte range that a download requests, or raise Fault 416.
 
     The request may have a single-range `Range` header or, as in older API versions, a
     `Content-Range` header.
     """
     if range_header is None and content_range is None:
-        return Part(0, size, whole=True)
+        return ByteRange(0, size, whole=True)
     if range_header is not None:
         match = RANGE.fullmatch(range_header.strip())
         if match is None or not (match[1] or match[2]):
@@ -53,7 +53,7 @@ def part_of(size: int, range_header: str | None, content_range: str | None) -> P
         begin, end = int(match[1]), int(match[2]) + 1
     if begin >= end or end > size:
         raise unsatisfiable(size)
-    return Part(begin, end - begin, whole=False)
+    return ByteRange(begin, end - begin, whole=False)
 
 
 def unsatisfiable(size: int) -> Fault:
@@ -86,26 +86,29 @@ class Data:
         store = call.request.header("x-image-meta-store") or STORE
         if store != STORE:
             raise bad_request(f"Store for identifier {store[:80]} not found")
-        size = announced(call)
+        size = declared_size(call)
         claim = await self._claimed(call, states.SAVING, size)
         await self._intake.upload(claim, aiter(call.request.body), size)
 
     async def stage(self, call: ApiRequest) -> None:
         """Stage the uploaded data for a later import."""
-        size = announced(call)
+        size = declared_size(call)
         claim = await self._claimed(call, states.UPLOADING, size)
         await self._intake.stage(claim, aiter(call.request.body), size)
 
     async def _claimed(self, call: ApiRequest, status: str, size: int | None) -> Claim:
         call.absence_is_open = True
-        if kind(call) != OCTETS:
+        if media_type(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
         async with self._library.database.write() as db:
             image = await access.open_image(call, db)
             if image.row["status"] != states.QUEUED:
-                states.check_move(image.row["status"], status)
+                states.check_transition(image.row["status"], status)
                 raise conflict(f"Image {image.row['id']} already has data.")
-            requested_quota = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
+            requested_quota = {
+                quota.UPLOADING: 1,
+                quota.quota_resource_for(status): quota.mib(size or 1),
+            }
             await limits.check(db, call, image.row["owner"], requested_quota)
             _check_described(image.row, status)
             return await self._intake.claim(db, image.row, status)
@@ -133,7 +136,9 @@ class Data:
 
     def _streamed(self, call: ApiRequest, row: Row) -> ApiResponse:
         request = call.request
-        part = part_of(row["size"], request.header("range"), request.header("content-range"))
+        part = requested_range(
+            row["size"], request.header("range"), request.header("content-range")
+        )
         headers = [("Content-Type", OCTETS), ("Accept-Ranges", "bytes")]
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
@@ -146,7 +151,7 @@ class Data:
         return ApiResponse(body, status, tuple(headers), part.length)
 
 
-def announced(call: ApiRequest) -> int | None:
+def declared_size(call: ApiRequest) -> int | None:
     """Return the declared upload size in bytes, or None if it is unknown.
 
     Raises:

@@ -9,7 +9,7 @@ from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.api.metadefs import checked, open_namespace, render_object
+from imaged.api.metadefs import open_namespace, render_object, validated_body
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
 from imaged.metadefs.schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
@@ -28,7 +28,7 @@ class Definitions:
     async def _listed(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
-            return within, await metadefs_db.defined(db, within["id"], kind)
+            return within, await metadefs_db.list_definitions(db, within["id"], kind)
 
     async def _get_definition(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
@@ -44,7 +44,7 @@ class Definitions:
         row = metadefs_db.new_definition(
             self._library.new_id(), within, kind, body, self._library.now_us()
         )
-        await metadefs_db.define(db, within, row)
+        await metadefs_db.create_definition(db, within, row)
         return row
 
     async def _remade(
@@ -53,20 +53,22 @@ class Definitions:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             old = await metadefs_db.definition(db, within, kind, name)
-            return within, await metadefs_db.redefine(db, within, old, body, self._library.now_us())
+            return within, await metadefs_db.replace_definition(
+                db, within, old, body, self._library.now_us()
+            )
 
     async def _removed(self, call: ApiRequest, kind: str, name: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             _check_open(within)
             row = await metadefs_db.definition(db, within, kind, name)
-            await metadefs_db.undefine(db, DEFINITIONS.c.id == row["id"])
+            await metadefs_db.delete_definitions(db, DEFINITIONS.c.id == row["id"])
 
     async def _emptied(self, call: ApiRequest, kind: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db, rule="delete_metadef_namespace")
             _check_open(within)
-            await metadefs_db.undefine_all(db, within["id"], kind)
+            await metadefs_db.delete_all_definitions(db, within["id"], kind)
 
 
 class Objects(Definitions):
@@ -96,12 +98,12 @@ class Objects(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an object."""
-        within, row = await self._made(call, OBJECT, checked(call, CHECK_OBJECT))
+        within, row = await self._made(call, OBJECT, validated_body(call, CHECK_OBJECT))
         return render_object(within["namespace"], row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
-        body = checked(call, CHECK_OBJECT)
+        body = validated_body(call, CHECK_OBJECT)
         within, row = await self._remade(call, OBJECT, call.variables["object_name"], body)
         return render_object(within["namespace"], row)
 
@@ -156,12 +158,12 @@ class Properties(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a property."""
-        _, row = await self._made(call, PROPERTY, checked(call, CHECK_ATTRIBUTE))
+        _, row = await self._made(call, PROPERTY, validated_body(call, CHECK_ATTRIBUTE))
         return {"name": row["name"], **row["body"]}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a property."""
-        body = checked(call, CHECK_ATTRIBUTE)
+        body = validated_body(call, CHECK_ATTRIBUTE)
         _, row = await self._remade(call, PROPERTY, call.variables["property_name"], body)
         return {"name": row["name"], **row["body"]}
 
@@ -196,7 +198,7 @@ class MetadefTags(Definitions):
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
         """Replace all tags, or add to them if `X-OpenStack-Append` is set."""
-        body = checked(call, CHECK_TAGS)
+        body = validated_body(call, CHECK_TAGS)
         names = [tag["name"] for tag in body["tags"]]
         if len(set(names)) != len(names):
             raise bad_request("A tag is given twice.")
@@ -204,7 +206,7 @@ class MetadefTags(Definitions):
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             if not append:
-                await metadefs_db.undefine_all(db, within["id"], TAG)
+                await metadefs_db.delete_all_definitions(db, within["id"], TAG)
             for name in names:
                 await self._add(db, within, TAG, {"name": name})
         return ApiResponse({"tags": [{"name": name} for name in names]})
@@ -221,7 +223,7 @@ class MetadefTags(Definitions):
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a tag."""
-        body = checked(call, CHECK_TAG)
+        body = validated_body(call, CHECK_TAG)
         return _tag((await self._remade(call, TAG, call.variables["tag_name"], body))[1])
 
     async def delete(self, call: ApiRequest) -> None:

@@ -11,7 +11,7 @@ from core.api.route import Route
 from core.sql.rows import Row
 from imaged import access, listing, states
 from imaged.api import view
-from imaged.api.body import decoded, json_object, kind
+from imaged.api.body import decode_json, json_object, media_type
 from imaged.db import images, registry, tasks
 from imaged.db.images import VisibleImage
 from imaged.ingest.importer import METHODS
@@ -46,13 +46,13 @@ class Images:
         """Return a page of the images visible to the caller."""
         call.allow(None, {"project_id": call.identity.project_id})
         list_query = listing.parse_list_query(call.query)
-        page, shared = await images.listed(
-            self._database, call.identity, list_query, everything=access.sees_everything(call)
+        page, shared = await images.list_visible(
+            self._database, call.identity, list_query, everything=access.can_see_all_projects(call)
         )
         visible_images = [
             self._render(call, row)
             for row in page.rows
-            if access.may(call, VisibleImage(row, row["id"] in shared), "get_image")
+            if access.is_allowed(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body = {"images": visible_images, "schema": "/v2/schemas/images", "first": _link(fields)}
@@ -80,7 +80,7 @@ class Images:
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an image with a JSON patch."""
-        changes = parse(kind(call), decoded(call))
+        changes = parse(media_type(call), decode_json(call))
         async with self._database.write() as db:
             image = await access.open_image(call, db)
             row = await registry.change(db, self._library, call, image, changes)
@@ -93,7 +93,7 @@ class Images:
             if image.row["protected"]:
                 raise forbidden(f"Image {image.row['id']} is protected and cannot be deleted.")
             for name in image.row["properties"]:
-                access.check_touch(self._library, call, "delete", name)
+                access.check_property_access(self._library, call, "delete", name)
             await registry.delete(db, self._library, image.row)
 
     async def tasks(self, call: ApiRequest) -> dict[str, Any]:
@@ -102,10 +102,10 @@ class Images:
         The image's owner also sees other projects' tasks, but without their input, which can
         contain source URLs and credentials. Administrators and services see all tasks.
         """
-        project_id, everything = call.identity.project_id, access.sees_everything(call)
+        project_id, everything = call.identity.project_id, access.can_see_all_projects(call)
         async with self._database.read() as db:
             image = await access.open_image(call, db)
-            done = await tasks.of_image(db, image.row["id"])
+            done = await tasks.list_for_image(db, image.row["id"])
         visible_tasks = []
         for row in done:
             if everything or row["owner"] == project_id:

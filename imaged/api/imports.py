@@ -89,7 +89,7 @@ class Imports:
         async with self._database.write() as db:
             row = await images.get(db, image.row["id"])
             if row is None:
-                raise images.absent(image.row["id"])
+                raise images.image_not_found(image.row["id"])
             _check_start(row, body["method"]["name"])
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
@@ -124,7 +124,9 @@ class Imports:
         """
         async with self._database.read() as db:
             image = await access.open_image(call, db)
-        return locations.render_locations(await locations.with_boot_form(self._library, image.row))
+        return locations.render_locations(
+            await locations.wait_for_boot_form(self._library, image.row)
+        )
 
     async def add_location(self, call: ApiRequest) -> ApiResponse:
         """Set an image's data to a frozen volume without copying it.
@@ -135,7 +137,7 @@ class Imports:
         """
         call.absence_is_open = True
         body = json_object(call)
-        source = _ours(call, body)
+        source = _parse_local_location(call, body)
         validation = _validation(body)
         await self._check_there(source)
         async with self._database.write() as db:
@@ -169,9 +171,9 @@ class Imports:
             row = image.row
             if row["status"] != states.ACTIVE:
                 raise conflict("The image is not active.")
-            state = locations.form_of(row, again=True)
+            state = locations.boot_form_state(row, again=True)
             if state == states.WANTED:
-                await locations.want_boot_form(db, self._library, row)
+                await locations.request_boot_form(db, self._library, row)
         return {
             "boot_form": state,
             "locations": locations.render_locations({**row, "boot_form": state}),
@@ -239,11 +241,11 @@ def _check_stores(body: dict[str, Any], method: str) -> None:
         raise bad_request(f"Image is already present at store '{STORE}'")
 
 
-def _ours(call: ApiRequest, body: dict[str, Any]) -> Location:
+def _parse_local_location(call: ApiRequest, body: dict[str, Any]) -> Location:
     url = body.get("url")
     if not isinstance(url, str):
         raise bad_request("'url' is a required property")
-    location = locations.parsed(url)
+    location = locations.parse_location(url)
     if location is None:
         scheme = urlsplit(url).scheme if url.isprintable() and "[" not in url else ""
         raise bad_request(

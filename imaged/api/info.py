@@ -73,8 +73,8 @@ class Info:
         if not project_id:
             return {"usage": {}}
         async with self._library.database.read() as db:
-            project_limits = await limits.of_project(db, project_id)
-            used = quota.usage(await images.owned(db, project_id))
+            project_limits = await limits.get_project_limits(db, project_id)
+            used = quota.usage(await images.list_sizes(db, project_id))
         return {
             "usage": {
                 name: {"usage": used[name], "limit": project_limits.get(name, -1)}

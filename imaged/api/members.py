@@ -51,7 +51,7 @@ class Members:
     def _sees_itself_alone(self, call: ApiRequest, image: VisibleImage) -> bool:
         """Return True if the caller is only a member, and so may not see other members."""
         is_owner = image.row["owner"] == call.identity.project_id
-        return image.member and not is_owner and not access.sees_everything(call)
+        return image.member and not is_owner and not access.can_see_all_projects(call)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List an image's members. A member sees only its own entry."""
@@ -114,7 +114,9 @@ class Members:
         async with self._database.write() as db:
             row = await self._one(call, db)
             # The owner may also be a member, but must not set other members' status.
-            if row["member_id"] != call.identity.project_id and not access.sees_everything(call):
+            if row["member_id"] != call.identity.project_id and not access.can_see_all_projects(
+                call
+            ):
                 raise forbidden("Only the member project can change its membership status.")
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.member({**row, **changes})

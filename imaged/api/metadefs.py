@@ -28,7 +28,7 @@ SORT_KEYS = {name: name for name in ("namespace", "id")} | {
 }
 
 
-def checked(call: ApiRequest, check: Any) -> dict[str, Any]:
+def validated_body(call: ApiRequest, check: Any) -> dict[str, Any]:
     """Return the JSON body after validating it with `check`.
 
     Raises:
@@ -42,7 +42,7 @@ def checked(call: ApiRequest, check: Any) -> dict[str, Any]:
     return body
 
 
-def about(row: Row) -> Row:
+def policy_target(row: Row) -> Row:
     """Return the policy target for a namespace."""
     return {"project_id": row["owner"], "visibility": row["visibility"]}
 
@@ -51,12 +51,12 @@ async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None =
     """Return the namespace in the path after enforcing a rule; raise Fault 403 or 404."""
     call.absence_is_open = True
     row = await metadefs_db.namespace(db, call.variables["namespace"])
-    if not call.is_allowed("get_metadef_namespace", about(row)):
-        raise metadefs_db.no_namespace(row["namespace"])
+    if not call.is_allowed("get_metadef_namespace", policy_target(row)):
+        raise metadefs_db.namespace_not_found(row["namespace"])
     name = rule or call.route.rule
-    if not call.is_allowed(name, about(row)):
+    if not call.is_allowed(name, policy_target(row)):
         raise forbidden(f"You are not authorized to complete {name} action.")
-    call.allow(name, about(row))
+    call.allow(name, policy_target(row))
     return row
 
 
@@ -131,7 +131,7 @@ class Namespaces:
             visible_rows = [
                 row
                 for row in await metadefs_db.namespaces(db)
-                if call.is_allowed("get_metadef_namespace", about(row))
+                if call.is_allowed("get_metadef_namespace", policy_target(row))
                 and visibility in {None, "", row["visibility"]}
             ]
             applied = {
@@ -146,7 +146,7 @@ class Namespaces:
         marker = query.marker()
         ids_by_name = {row["namespace"]: row["id"] for row in visible_rows}
         if marker is not None and marker not in ids_by_name:
-            raise metadefs_db.no_namespace(marker)
+            raise metadefs_db.namespace_not_found(marker)
         page = listing.page(
             visible_rows,
             listing.order_of(query, SORT_KEYS),
@@ -162,7 +162,7 @@ class Namespaces:
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a namespace together with its definitions."""
-        body = checked(call, CHECK_NAMESPACE)
+        body = validated_body(call, CHECK_NAMESPACE)
         call.allow(None, {"project_id": call.identity.project_id})
         async with self._database.write() as db:
             row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
@@ -181,9 +181,9 @@ class Namespaces:
         async with self._database.read() as db:
             row = await open_namespace(call, db)
             types = await metadefs_db.associations(db, row["id"])
-            objects = await metadefs_db.defined(db, row["id"], OBJECT)
-            properties = await metadefs_db.defined(db, row["id"], PROPERTY)
-            tags = await metadefs_db.defined(db, row["id"], TAG)
+            objects = await metadefs_db.list_definitions(db, row["id"], OBJECT)
+            properties = await metadefs_db.list_definitions(db, row["id"], PROPERTY)
+            tags = await metadefs_db.list_definitions(db, row["id"], TAG)
         resource_type = call.query.get("resource_type")
         prefix = (
             next(
@@ -216,7 +216,7 @@ class Namespaces:
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a namespace's attributes, leaving its contents unchanged."""
-        body = checked(call, CHECK_NAMESPACE)
+        body = validated_body(call, CHECK_NAMESPACE)
         async with self._database.write() as db:
             row = await open_namespace(call, db)
             changes: Row = {
@@ -267,7 +267,7 @@ class Namespaces:
 
     async def associate(self, call: ApiRequest) -> dict[str, Any]:
         """Associate a namespace with a resource type."""
-        body = checked(call, CHECK_ASSOCIATION)
+        body = validated_body(call, CHECK_ASSOCIATION)
         async with self._database.write() as db:
             row = await open_namespace(call, db)
             association = metadefs_db.new_association(

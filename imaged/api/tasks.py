@@ -28,7 +28,7 @@ SORT_KEYS = {name: name for name in ("id", "type", "status")} | {
     "updated_at": "updated_us",
     "expires_at": "expires_us",
 }
-NEEDED = ("import_from", "import_from_format", "image_properties")
+REQUIRED_INPUT = ("import_from", "import_from_format", "image_properties")
 
 
 class Tasks:
@@ -58,7 +58,7 @@ class Tasks:
             raise bad_request("Invalid marker format")
         order, limit = listing.order_of(call.query, SORT_KEYS), listing.limit_of(call.query)
         async with self._database.read() as db:
-            task_rows = await tasks.visible(
+            task_rows = await tasks.list_visible(
                 db, call.identity.project_id, admin=access.is_admin(call)
             )
         fitting = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
@@ -101,7 +101,7 @@ class Tasks:
         task_input = body["input"]
         if body["type"] != tasks.LEGACY or not isinstance(task_input, dict):
             raise bad_request("Only tasks of type 'import' can be created.")
-        for name in NEEDED:
+        for name in REQUIRED_INPUT:
             if name not in task_input:
                 raise bad_request(f"Input does not contain '{name}' field")
         if not isinstance(task_input["image_properties"], dict):

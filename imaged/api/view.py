@@ -6,7 +6,7 @@ from typing import Any
 
 from core.sql.rows import Row
 from imaged import states, times
-from imaged.protection import PropertyRule, may
+from imaged.protection import PropertyRule, is_allowed
 from imaged.service import STORE
 
 PLAIN = (
@@ -30,7 +30,9 @@ CONTENT = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> dict[str, Any]:
     """Render an image, omitting protected properties that the caller may not read."""
     body = {
-        name: value for name, value in row["properties"].items() if may(rules, "read", name, roles)
+        name: value
+        for name, value in row["properties"].items()
+        if is_allowed(rules, "read", name, roles)
     }
     if row["task_id"] is not None:
         body["os_glance_import_task"] = row["task_id"]

@@ -22,7 +22,7 @@ TABLE = image.image
 DELETED_IDS = deleted_id.deleted_id
 ACCOUNTED = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
-READ_AT_ONCE = 200  # Rows that a listing processes before yielding to other tasks.
+READ_BATCH_SIZE = 200  # Rows that a listing processes before yielding to other tasks.
 
 
 class VisibleImage(NamedTuple):
@@ -32,7 +32,7 @@ class VisibleImage(NamedTuple):
     member: bool
 
 
-def absent(image_id: str) -> Fault:
+def image_not_found(image_id: str) -> Fault:
     """Return the Image API's 404 Fault for an image."""
     return Fault(404, f"No image found with ID {image_id}")
 
@@ -80,10 +80,10 @@ async def find(
     """Return an image that is visible to the caller, or raise Fault 404."""
     row = await get(db, image_id)
     if row is None:
-        raise absent(image_id)
+        raise image_not_found(image_id)
     shared = await membership(db, image_id, identity.project_id) is not None
-    if not visibility.visible(row, identity, member=shared, everything=everything):
-        raise absent(image_id)
+    if not visibility.is_visible(row, identity, member=shared, everything=everything):
+        raise image_not_found(image_id)
     return VisibleImage(row, shared)
 
 
@@ -121,7 +121,7 @@ async def membership(db: Connection, image_id: str, project_id: str) -> Row | No
     )
 
 
-async def listed(
+async def list_visible(
     database: Database, identity: Identity, query: ListQuery, *, everything: bool
 ) -> tuple[Page, set[str]]:
     """Return a page of visible images and the IDs of those shared with the project.
@@ -156,8 +156,8 @@ async def listed(
         )
     image_rows = [
         {name: row[name] for name in listing.SORT_KEYS.values()}
-        async for row in _every(database, statement)
-        if listing.shows(
+        async for row in _iterate_in_batches(database, statement)
+        if listing.is_listed(
             row, query, project_id=project_id, admin=everything, status=shared.get(row["id"])
         )
     ]
@@ -171,22 +171,22 @@ async def listed(
     )
 
 
-async def _every(database: Database, statement: sa.Select[Any]) -> AsyncIterator[Row]:
+async def _iterate_in_batches(database: Database, statement: sa.Select[Any]) -> AsyncIterator[Row]:
     """Yield the selected images in batches, because their properties can be large."""
     last = ""
     while True:
-        batch_query = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_AT_ONCE)
+        batch_query = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_BATCH_SIZE)
         async with database.read() as db:
             batch = await rows.fetch_all(db, batch_query)
         for row in batch:
             yield row
-        if len(batch) < READ_AT_ONCE:
+        if len(batch) < READ_BATCH_SIZE:
             return
         last = batch[-1]["id"]
         await yield_to_others()
 
 
-async def owned(db: Connection, project_id: str) -> list[Row]:
+async def list_sizes(db: Connection, project_id: str) -> list[Row]:
     """Return the size and status of each of a project's images."""
     statement = sa.select(TABLE.c.size, TABLE.c.status).where(
         TABLE.c.owner == project_id, TABLE.c.status != states.DELETED
@@ -204,7 +204,7 @@ async def create(db: Connection, row: Row) -> None:
     happened(db, "image", "create", row)
 
 
-async def bury(db: Connection, image_id: str, now_us: int) -> None:
+async def delete_and_reserve_id(db: Connection, image_id: str, now_us: int) -> None:
     """Remove a deleted image's row and record its ID so that it is never reused."""
     if await rows.delete(db, TABLE, TABLE.c.id == image_id):
         await rows.insert(db, DELETED_IDS, {"id": image_id, "deleted_us": now_us})
@@ -226,7 +226,7 @@ async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -
     Raises:
         Fault: 409 if the transition is not allowed or the status changed concurrently.
     """
-    states.check_move(row["status"], to)
+    states.check_transition(row["status"], to)
     changed(db, "image", row["id"])
     changes |= {"status": to, "updated_us": now_us}
     same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])

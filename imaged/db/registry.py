@@ -36,7 +36,7 @@ async def create(
     base, properties = split(dict(attributes))
     check_counts(base.get("tags", []), properties)
     for name in properties:
-        access.check_touch(library, context, "create", name)
+        access.check_property_access(library, context, "create", name)
     base.setdefault("owner", context.identity.project_id or None)
     base.setdefault("visibility", library.settings.default_visibility)
     image_id = str(base.pop("id", None) or library.new_id()).lower()
@@ -102,7 +102,7 @@ def _apply(library: Service, context: RequestContext, row: Row, change: Change) 
     if change.operation == "add" and exists and change.fresh_only:
         raise conflict(f"Property {name} already present.")
     verb = {"remove": "delete"}.get(change.operation, "update" if exists else "create")
-    access.check_touch(library, context, verb, name)
+    access.check_property_access(library, context, verb, name)
     if change.operation == "remove":
         del properties[name]
     else:
@@ -121,7 +121,7 @@ async def delete(db: Connection, library: Service, row: Row) -> None:
     waits = row["boot_form"] == states.WANTED
     changes = {"boot_form": states.NOT_ASKED} if waits else {}
     await images.move(db, row, states.DELETED, library.now_us(), **changes)
-    await job_queue.JOBS.end_for(db, row["id"], *job_queue.AT_BYTES)
+    await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
     await job_queue.add(
         db, library, job_queue.job(library, job_queue.REMOVE, row["id"], row["owner"])
     )

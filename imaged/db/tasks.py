@@ -14,7 +14,7 @@ from imaged import states
 from imaged.tables import task
 
 TABLE = task.task
-KEPT_US = 48 * 3600 * 1_000_000
+RETENTION_US = 48 * 3600 * 1_000_000
 LEGACY, IMAGE_IMPORT, LOCATION = "import", "api_image_import", "location_import"
 UNFINISHED = (states.PENDING, states.PROCESSING)
 
@@ -40,13 +40,13 @@ def new_row(
     }
 
 
-async def of_image(db: Connection, image_id: str) -> list[Row]:
+async def list_for_image(db: Connection, image_id: str) -> list[Row]:
     """Return an image's tasks, newest first."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id)
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us.desc()))
 
 
-async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
+async def list_visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
     """Return the project's tasks, or all tasks for an administrator."""
     statement = sa.select(TABLE)
     if not admin:
@@ -54,7 +54,7 @@ async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def located(db: Connection, image_id: str) -> list[Row]:
+async def list_pending_location_tasks(db: Connection, image_id: str) -> list[Row]:
     """Return an image's unfinished location tasks, which are waiting for its hash."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id, TABLE.c.type == LOCATION)
     return await rows.fetch_all(db, statement.where(TABLE.c.status.in_(UNFINISHED)))
@@ -69,7 +69,7 @@ async def finish(
         "result": result,
         "message": message,
         "updated_us": now_us,
-        "expires_us": now_us + KEPT_US,
+        "expires_us": now_us + RETENTION_US,
     }
     await rows.update(db, TABLE, task_id, changes)
 

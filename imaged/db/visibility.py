@@ -14,7 +14,7 @@ from core.auth.identity import Identity
 Row = dict[str, Any]
 
 
-def visible(row: Row, identity: Identity, *, member: bool, everything: bool) -> bool:
+def is_visible(row: Row, identity: Identity, *, member: bool, everything: bool) -> bool:
     """Return True if the image is visible to the caller.
 
     `member` means that it is shared with the caller's project. `everything` means that the caller

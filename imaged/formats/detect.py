@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from imaged.formats import plain, qcow2, vdi, vhd, vhdx, vmdk
-from imaged.formats.finding import SECTOR, Finding, Need, Parser
+from imaged.formats.finding import SECTOR, Finding, Parser, ReadRequest
 
 HEAD_BYTES = 64 << 10
 # Opaque container formats, which are stored unchanged and never converted.
 OPAQUE = frozenset({"docker", "compressed", "ovf"})
-MACHINE = frozenset({"ami", "aki", "ari"})
+AMAZON_FORMATS = frozenset({"ami", "aki", "ari"})
 BARE_RAW = frozenset({"raw", "gpt"})
 # Formats that qemu-img converts, mapped from API name to QEMU name.
 CONVERTED = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
@@ -23,7 +23,7 @@ CONVERTED = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vd
 
 def detect(size: int) -> Parser:
     """Detect the format of a file of `size` bytes by trying every parser."""
-    head = yield Need(0, HEAD_BYTES)
+    head = yield ReadRequest(0, HEAD_BYTES)
     findings = [
         finding
         for finding in (
@@ -36,7 +36,7 @@ def detect(size: int) -> Parser:
         )
         if finding is not None
     ]
-    for parser in (yield from _tooled(head, size)):
+    for parser in (yield from _disk_format_parsers(head, size)):
         finding = yield from parser
         findings.append(finding)
     if head[vdi.MAGIC_OFFSET : vdi.MAGIC_OFFSET + 4] == vdi.MAGIC:
@@ -50,7 +50,7 @@ def detect(size: int) -> Parser:
     return findings[0] if findings else Finding("raw", size)
 
 
-def _tooled(head: bytes, size: int) -> Generator[Need, bytes, list[Parser]]:
+def _disk_format_parsers(head: bytes, size: int) -> Generator[ReadRequest, bytes, list[Parser]]:
     parsers: list[Parser] = []
     if head.startswith(qcow2.MAGIC):
         parsers.append(qcow2.parse(head))
@@ -58,7 +58,7 @@ def _tooled(head: bytes, size: int) -> Generator[Need, bytes, list[Parser]]:
         parsers.append(vmdk.parse(head, size))
     if head.startswith(vhdx.MAGIC):
         parsers.append(vhdx.parse())
-    footer = yield Need(max(0, size - SECTOR), SECTOR)
+    footer = yield ReadRequest(max(0, size - SECTOR), SECTOR)
     if head.startswith(vhd.COOKIE):
         parsers.append(vhd.parse(head))
     elif footer.startswith(vhd.COOKIE):
@@ -78,7 +78,7 @@ def rejection_reason(
         allowed = frozenset({"ova"})
     elif disk_format in {"raw", "ploop", None}:
         allowed = BARE_RAW | {"tar", "ova"} if disk_format != "ploop" else frozenset({"ploop"})
-    elif disk_format in MACHINE:
+    elif disk_format in AMAZON_FORMATS:
         allowed = BARE_RAW | {"iso", "tar"}
     else:
         allowed = frozenset({str(disk_format)})

@@ -1,6 +1,6 @@
 """Request and result types for format parsers. Pure.
 
-A parser is a generator that yields `Need`, receives the bytes (fewer at the end of the file) and
+A parser is a generator that yields `ReadRequest`, receives the bytes (fewer at the end of the file) and
 returns a Finding. It requests at most READ_BYTES_MAX at a time.
 """
 
@@ -14,7 +14,7 @@ VIRTUAL_BYTES_MAX = 16 << 40
 SECTOR = 512
 
 
-class Need(NamedTuple):
+class ReadRequest(NamedTuple):
     """Byte range that a parser requests."""
 
     offset: int
@@ -32,7 +32,7 @@ class Finding(NamedTuple):
     problems: tuple[str, ...] = ()
 
 
-Parser = Generator[Need, bytes, Finding]
+Parser = Generator[ReadRequest, bytes, Finding]
 
 
 def run(parser: Parser, data: bytes) -> Finding:
@@ -51,7 +51,7 @@ def number(data: bytes, offset: int, length: int, *, little: bool = False) -> in
     return int.from_bytes(data[offset : offset + length], "little" if little else "big")
 
 
-def sized(virtual_size: int, problems: list[str]) -> int | None:
+def validate_virtual_size(virtual_size: int, problems: list[str]) -> int | None:
     """Return the virtual size, or record a problem and return None if out of range."""
     if 0 <= virtual_size <= VIRTUAL_BYTES_MAX:
         return virtual_size

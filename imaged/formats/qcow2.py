@@ -7,13 +7,13 @@ rejected.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, Need, Parser, number, sized
+from imaged.formats.finding import Finding, Parser, ReadRequest, number, validate_virtual_size
 
 MAGIC = b"QFI\xfb"
 HEAD_BYTES = 104
 CLUSTER_BITS = range(9, 22)
 DIRTY, CORRUPT, EXTERNAL_DATA, COMPRESSION, EXTENDED_L2 = (1 << bit for bit in range(5))
-KNOWN = DIRTY | CORRUPT | EXTERNAL_DATA | COMPRESSION | EXTENDED_L2
+KNOWN_FEATURES = DIRTY | CORRUPT | EXTERNAL_DATA | COMPRESSION | EXTENDED_L2
 END, DATA_FILE_NAME = 0, 0x44415441
 EXTENSION_COUNT_MAX = 64
 EXTENSION_AREA_BYTES_MAX = 64 << 10
@@ -34,16 +34,16 @@ def parse(head: bytes) -> Parser:
         features = number(head, 72, 8)
         if features & EXTERNAL_DATA:
             problems.append("it has an external data file")
-        if features & ~KNOWN:
-            problems.append(f"it requires unknown features ({features & ~KNOWN:#x})")
+        if features & ~KNOWN_FEATURES:
+            problems.append(f"it requires unknown features ({features & ~KNOWN_FEATURES:#x})")
         if features & CORRUPT:
             problems.append("it is marked as corrupt")
         begin = number(head, 100, 4)
-    virtual_size = sized(number(head, 24, 8), problems)
+    virtual_size = validate_virtual_size(number(head, 24, 8), problems)
     if not HEAD_BYTES - 32 <= begin <= EXTENSION_AREA_BYTES_MAX:
         problems.append("its header length is invalid")
         return Finding("qcow2", virtual_size, tuple(problems))
-    area = yield Need(begin, EXTENSION_AREA_BYTES_MAX)
+    area = yield ReadRequest(begin, EXTENSION_AREA_BYTES_MAX)
     problems += _extensions(area)
     return Finding("qcow2", virtual_size, tuple(problems))
 

@@ -5,7 +5,7 @@ Undo images, differencing images and images with a parent are rejected.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, number, sized
+from imaged.formats.finding import Finding, number, validate_virtual_size
 
 MAGIC = bytes.fromhex("7f10dabe")
 MAGIC_OFFSET = 64
@@ -22,4 +22,6 @@ def parse(head: bytes) -> Finding:
         problems.append("it is an undo or differencing image")
     if any(head[424:456]):
         problems.append("it has a parent")
-    return Finding("vdi", sized(number(head, 368, 8, little=True), problems), tuple(problems))
+    return Finding(
+        "vdi", validate_virtual_size(number(head, 368, 8, little=True), problems), tuple(problems)
+    )

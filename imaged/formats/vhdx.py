@@ -6,7 +6,7 @@ locations.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, Need, Parser, number, sized
+from imaged.formats.finding import Finding, Parser, ReadRequest, number, validate_virtual_size
 
 MAGIC = b"vhdxfile"
 REGION_TABLE = 192 << 10
@@ -23,11 +23,11 @@ OFFSET_MAX = 1 << 50
 def parse() -> Parser:
     """Parse a VHDX file, which starts with MAGIC."""
     problems: list[str] = []
-    regions = yield Need(REGION_TABLE, TABLE_BYTES)
+    regions = yield ReadRequest(REGION_TABLE, TABLE_BYTES)
     metadata_offset = _region(regions)
     if metadata_offset is None:
         return Finding("vhdx", None, ("its metadata region is missing",))
-    table = yield Need(metadata_offset, TABLE_BYTES)
+    table = yield ReadRequest(metadata_offset, TABLE_BYTES)
     if not table.startswith(b"metadata"):
         return Finding("vhdx", None, ("its metadata table is missing",))
     items = _items(table)
@@ -35,14 +35,14 @@ def parse() -> Parser:
         problems.append("it names a parent")
     virtual_size = None
     if FILE_PARAMETERS in items:
-        flags = yield Need(metadata_offset + items[FILE_PARAMETERS], 8)
+        flags = yield ReadRequest(metadata_offset + items[FILE_PARAMETERS], 8)
         if number(flags, 4, 4, little=True) & HAS_PARENT:
             problems.append("it has a parent")
     else:
         problems.append("its file parameters are missing")
     if DISK_SIZE in items:
-        raw = yield Need(metadata_offset + items[DISK_SIZE], 8)
-        virtual_size = sized(number(raw, 0, 8, little=True), problems)
+        raw = yield ReadRequest(metadata_offset + items[DISK_SIZE], 8)
+        virtual_size = validate_virtual_size(number(raw, 0, 8, little=True), problems)
     return Finding("vhdx", virtual_size, tuple(problems))
 
 

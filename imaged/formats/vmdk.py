@@ -9,13 +9,21 @@ from __future__ import annotations
 
 import re
 
-from imaged.formats.finding import READ_BYTES_MAX, SECTOR, Finding, Need, Parser, number, sized
+from imaged.formats.finding import (
+    READ_BYTES_MAX,
+    SECTOR,
+    Finding,
+    Parser,
+    ReadRequest,
+    number,
+    validate_virtual_size,
+)
 
 MAGIC, OLD_MAGIC = b"KDMV", b"COWD"
 TEXT = re.compile(rb"\s*#\s*disk\s+descriptorfile", re.IGNORECASE)
 TYPES = frozenset({"monolithicsparse", "streamoptimized"})
 EXTENT = re.compile(r"^\s*(?:RW|RDONLY|NOACCESS)\b", re.IGNORECASE)
-WHOLE = re.compile(r'^\s*RW\s+\d+\s+SPARSE\s+"([^"/\\:]*)"\s*$', re.IGNORECASE)
+MONOLITHIC_EXTENT = re.compile(r'^\s*RW\s+\d+\s+SPARSE\s+"([^"/\\:]*)"\s*$', re.IGNORECASE)
 AT_END = (1 << 64) - 1
 NO_PARENT = "ffffffff"
 
@@ -33,15 +41,15 @@ def parse(head: bytes, size: int) -> Parser:
         problems.append(
             "its header declares no disk capacity, so its descriptor could reference any file"
         )
-    virtual_size = sized(sectors * SECTOR, problems)
+    virtual_size = validate_virtual_size(sectors * SECTOR, problems)
     begin, length = number(head, 28, 8, little=True), number(head, 36, 8, little=True)
     if not 1 <= begin <= READ_BYTES_MAX // SECTOR or not 1 <= length <= READ_BYTES_MAX // SECTOR:
         problems.append("its descriptor has an invalid offset or length")
         return Finding("vmdk", virtual_size, tuple(problems))
-    text = yield Need(begin * SECTOR, length * SECTOR)
+    text = yield ReadRequest(begin * SECTOR, length * SECTOR)
     problems += descriptor_problems(text.partition(b"\0")[0])
     if number(head, 56, 8, little=True) == AT_END:
-        footer = yield Need(max(0, size - 2 * SECTOR), SECTOR)
+        footer = yield ReadRequest(max(0, size - 2 * SECTOR), SECTOR)
         if not footer.startswith(MAGIC) or number(footer, 12, 8, little=True) != sectors:
             problems.append("its footer contradicts its header")
     return Finding("vmdk", virtual_size, tuple(problems))
@@ -63,7 +71,7 @@ def descriptor_problems(raw: bytes) -> list[str]:
     ):
         problems.append("it has a parent")
     extents = [line for line in lines if EXTENT.match(line)]
-    if len(extents) != 1 or WHOLE.match(extents[0]) is None:
+    if len(extents) != 1 or MONOLITHIC_EXTENT.match(extents[0]) is None:
         problems.append("its extents reference other files")
     return problems
 

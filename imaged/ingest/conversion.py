@@ -12,9 +12,9 @@ from core.jobs.attempt import confirm
 from core.runtime import sandbox
 from core.sql.fair_lock import FairLock
 from core.sql.rows import Row
-from imaged.content import Contents, data_runs, raw_volume, rounded
+from imaged.content import Contents, data_runs, raw_volume, round_up_to_block
 from imaged.formats.detect import CONVERTED, rejection_reason
-from imaged.ingest.format_check import screen
+from imaged.ingest.format_check import inspect_volume
 from imaged.ingest.scratch import ScratchFile, free_bytes
 from imaged.service import Service
 
@@ -26,7 +26,7 @@ MEMORY_BYTES = 2 << 30
 SECONDS_MIN, BYTES_A_SECOND = 120.0, 16 << 20
 
 
-def installed() -> bool:
+def is_installed() -> bool:
     """Return True if qemu-img is installed."""
     try:
         sandbox.find_tool(TOOL)
@@ -66,11 +66,11 @@ class Converter:
         return await self._library.env.offload(lambda: ScratchFile(self._library.scratch, name))
 
     async def _check(self, row: Row) -> int:
-        if not installed():
+        if not is_installed():
             raise Refused("NoTool", INSTALL)
         disk = await self._contents.view(row["volume_id"], frozen=True)
         try:
-            finding = await screen(disk, row["size"])
+            finding = await inspect_volume(disk, row["size"])
         finally:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
@@ -123,7 +123,7 @@ class Converter:
         volume_id, size, volumes = raw_volume(source_id), target.size(), self._library.volumes
         await confirm()
         await self._contents.drop(volume_id, source_id)
-        raw_info = await volumes.create(volume_id, rounded(size))
+        raw_info = await volumes.create(volume_id, round_up_to_block(size))
         await confirm()
         disk = await volumes.attach(volume_id, self._library.owner, raw_info.writer)
         try:

@@ -6,10 +6,10 @@ from imaged.formats.detect import detect
 from imaged.formats.finding import READ_BYTES_MAX, Finding
 from volume.contract import Disk
 
-LOOK_COUNT_MAX = 64
+READ_COUNT_MAX = 64
 
 
-async def screen(disk: Disk, size: int) -> Finding:
+async def inspect_volume(disk: Disk, size: int) -> Finding:
     """Detect the format of a volume's first `size` bytes.
 
     Read failures raise Unavailable or Corrupt.
@@ -17,7 +17,7 @@ async def screen(disk: Disk, size: int) -> Finding:
     parser = detect(size)
     try:
         need = next(parser)
-        for _ in range(LOOK_COUNT_MAX):
+        for _ in range(READ_COUNT_MAX):
             end = min(need.offset + min(need.length, READ_BYTES_MAX), size)
             data = (
                 bytes(await disk.read(need.offset, end - need.offset)) if need.offset < end else b""

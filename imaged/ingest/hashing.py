@@ -24,9 +24,9 @@ async def hash_contents(library: Service, job: Row) -> Finish:
     image_id = job["subject_id"]
     async with library.database.read() as db:
         row = await images.get(db, image_id)
-        promised = promised_of(await tasks.located(db, image_id))
+        promised = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
     if row is None:
-        raise images.absent(image_id)
+        raise images.image_not_found(image_id)
     stored = await Contents(library).digest(row["volume_id"], row["size"])
     mismatch = hash_mismatch_message(promised, stored.hash_value)
 
@@ -41,7 +41,7 @@ async def hash_contents(library: Service, job: Row) -> Finish:
         elif now["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
         await images.change(db, now, library.now_us(), **changes)
-        await end(db, library, image_id, mismatch)
+        await finish_tasks(db, library, image_id, mismatch)
 
     return finish
 
@@ -53,17 +53,19 @@ async def on_failure(library: Service, db: Connection, job: Row, reason: str) ->
         await job_queue.discard(db, library, row["volume_id"])
         changes = {"status": states.KILLED, **EMPTY}
         await images.change(db, row, library.now_us(), **changes)
-    await end(db, library, job["subject_id"], reason)
+    await finish_tasks(db, library, job["subject_id"], reason)
 
 
-async def end(db: Connection, library: Service, image_id: str, failure_reason: str) -> None:
+async def finish_tasks(
+    db: Connection, library: Service, image_id: str, failure_reason: str
+) -> None:
     """End the tasks waiting for an image's hash, as failed if a reason is given."""
-    for task in await tasks.located(db, image_id):
+    for task in await tasks.list_pending_location_tasks(db, image_id):
         result = None if failure_reason else {"image_id": image_id}
         await tasks.finish(db, task["id"], library.now_us(), result=result, message=failure_reason)
 
 
-def promised_of(location_tasks: list[Row]) -> str | None:
+def expected_hash_of(location_tasks: list[Row]) -> str | None:
     """Return the hash that the client supplied with the location, or None."""
     return next((task["input"].get("validation_data") for task in location_tasks), None)
 

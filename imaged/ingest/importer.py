@@ -33,7 +33,7 @@ from imaged.service import STORE, Service
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
 DIED = "the worker process died"
-TOLD_US = 2_000_000
+PROGRESS_EVERY_US = 2_000_000
 MIB = 1 << 20
 # Statuses of an image that is waiting for data or for an import.
 WAITING = frozenset({states.IMPORTING, states.QUEUED, states.UPLOADING})
@@ -76,9 +76,9 @@ class Importer:
         if method != WEB:
             stored = stored_of(image)
             return self._activated(job, image, await self._intake.finish(image, stored))
-        async with job_queue.leaving_nothing(self._library, image["volume_id"]):
+        async with job_queue.discard_on_abort(self._library, image["volume_id"]):
             async with self._fetcher.open(url) as download:
-                chunks = telling(self._library, task["id"], download)
+                chunks = with_progress(self._library, task["id"], download)
                 stored = await self._intake.take(image, chunks, download.length)
             virtual_size = await self._intake.finish(image, stored)
         return self._activated(job, image, virtual_size, **columns(stored))
@@ -122,7 +122,7 @@ class Importer:
         async with self._library.database.write() as db:
             row = await images.get(db, image_id)
             if row is None:
-                raise images.absent(image_id)
+                raise images.image_not_found(image_id)
             if fresh and row["status"] != states.QUEUED:
                 raise conflict(f"Image {image_id} has received data from another request.")
             if not fresh:
@@ -148,7 +148,7 @@ class Importer:
         return await self._begin(image_id, fresh=True)
 
 
-async def telling(library: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
+async def with_progress(library: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
     """Yield a download's chunks, updating the task's progress every two seconds.
 
     Glance reports progress in the same way.
@@ -158,7 +158,7 @@ async def telling(library: Service, task_id: str, download: Download) -> AsyncIt
         yield piece
         count += len(piece)
         now_us = library.now_us()
-        if now_us - told_us < TOLD_US:
+        if now_us - told_us < PROGRESS_EVERY_US:
             continue
         told_us = now_us
         total_suffix = f" of {download.length // MIB}" if download.length else ""

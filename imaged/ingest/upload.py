@@ -26,7 +26,7 @@ from imaged.content import HASH_ALGORITHM, Contents, Stored
 from imaged.db import images
 from imaged.formats.detect import CONVERTED, bootable, rejection_reason
 from imaged.formats.finding import Finding
-from imaged.ingest.format_check import screen
+from imaged.ingest.format_check import inspect_volume
 from imaged.service import Service
 
 log = logging.getLogger("ringstack.imaged")
@@ -109,7 +109,7 @@ class Uploader:
         image_id, database = claim.row["id"], self._library.database
         try:
             async with (
-                job_queue.leaving_nothing(self._library, claim.row["volume_id"]),
+                job_queue.discard_on_abort(self._library, claim.row["volume_id"]),
                 self._worker.hold(claim.work, claim.began_s),
             ):
                 try:
@@ -183,7 +183,7 @@ class Uploader:
     async def _screened(self, row: Row, size: int) -> Finding:
         disk = await self._contents.view(row["volume_id"], frozen=False)
         try:
-            finding = await screen(disk, size)
+            finding = await inspect_volume(disk, size)
         finally:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
@@ -201,7 +201,7 @@ async def undo(db: Connection, library: Service, intake: Row) -> None:
     await job_queue.discard(db, library, volume_id)
 
 
-async def abandoned(library: Service, intake: Row) -> Finish:
+async def roll_back_abandoned(library: Service, intake: Row) -> Finish:
     """Job handler that rolls back an upload whose request no longer holds the job."""
 
     async def finish(db: Connection) -> None:

@@ -33,11 +33,11 @@ async def namespace(db: Connection, name: str) -> Row:
     """Return a namespace by name, or raise Fault 404."""
     row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
     if row is None:
-        raise no_namespace(name)
+        raise namespace_not_found(name)
     return row
 
 
-def no_namespace(name: str) -> Fault:
+def namespace_not_found(name: str) -> Fault:
     """Return the Image API's 404 Fault for a namespace."""
     return Fault(404, f"Namespace {name} not found")
 
@@ -71,7 +71,7 @@ async def create(db: Connection, library: Service, body: Row, *, owner: str) -> 
         for name, property_spec in body.get("properties", {}).items()
     ]
     for kind, spec in definitions:
-        await define(db, row, new_definition(library.new_id(), row, kind, spec, now_us))
+        await create_definition(db, row, new_definition(library.new_id(), row, kind, spec, now_us))
     return row
 
 
@@ -92,7 +92,7 @@ async def update_namespace(db: Connection, old: Row, changes: Row) -> None:
     await rows.update(db, NAMESPACES, old["id"], changes)
 
 
-async def defined(db: Connection, namespace_id: str, kind: str) -> list[Row]:
+async def list_definitions(db: Connection, namespace_id: str, kind: str) -> list[Row]:
     """Return a namespace's definitions of one kind, oldest first."""
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
@@ -136,14 +136,14 @@ def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) 
     }
 
 
-async def define(db: Connection, within: Row, row: Row) -> None:
+async def create_definition(db: Connection, within: Row, row: Row) -> None:
     """Insert a definition, or raise Fault 409 if its name is in use."""
     if await _find_definition(db, within["id"], row["kind"], row["name"]) is not None:
-        raise taken(within, row["kind"], row["name"])
+        raise duplicate_error(within, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
 
 
-def taken(within: Row, kind: str, name: str) -> Fault:
+def duplicate_error(within: Row, kind: str, name: str) -> Fault:
     """Return the 409 Fault for a duplicate definition."""
     return conflict(
         f"A metadata definition {kind} with name={name} already exists in "
@@ -151,14 +151,14 @@ def taken(within: Row, kind: str, name: str) -> Fault:
     )
 
 
-async def redefine(db: Connection, within: Row, old: Row, body: Row, now_us: int) -> Row:
+async def replace_definition(db: Connection, within: Row, old: Row, body: Row, now_us: int) -> Row:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
     if (
         name != old["name"]
         and await _find_definition(db, within["id"], old["kind"], name) is not None
     ):
-        raise taken(within, old["kind"], name)
+        raise duplicate_error(within, old["kind"], name)
     changes = {
         "name": name,
         "body": {key: value for key, value in body.items() if key != "name"},
@@ -168,14 +168,14 @@ async def redefine(db: Connection, within: Row, old: Row, body: Row, now_us: int
     return {**old, **changes}
 
 
-async def undefine(db: Connection, *conditions: sa.ColumnElement[bool]) -> int:
+async def delete_definitions(db: Connection, *conditions: sa.ColumnElement[bool]) -> int:
     """Delete the matching definitions and return their number."""
     return await rows.delete(db, DEFINITIONS, *conditions)
 
 
-async def undefine_all(db: Connection, namespace_id: str, kind: str) -> int:
+async def delete_all_definitions(db: Connection, namespace_id: str, kind: str) -> int:
     """Delete a namespace's definitions of one kind and return their number."""
-    return await undefine(
+    return await delete_definitions(
         db, DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
     )
 

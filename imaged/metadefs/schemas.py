@@ -16,7 +16,7 @@ from core.api.schema import (
     nullable,
     text,
 )
-from imaged.schemas import SHOWN, TEXT, TIME, Schema, closed_schema, collection
+from imaged.schemas import READ_ONLY_TEXT, TEXT, TIME, Schema, closed_schema, collection
 
 TYPES = ("array", "boolean", "integer", "number", "object", "string")
 COUNT: Schema = {"$ref": "#/definitions/positiveInteger"}
@@ -77,8 +77,8 @@ OBJECT: Schema = {
     "description": TEXT,
     "required": TEXTS,
     "properties": PROPERTIES,
-    "schema": SHOWN,
-    "self": SHOWN,
+    "schema": READ_ONLY_TEXT,
+    "self": READ_ONLY_TEXT,
     "created_at": TIME,
     "updated_at": TIME,
 }
@@ -96,8 +96,8 @@ NAMESPACE: Schema = {
     "owner": {"type": "string", "maxLength": 255},
     "created_at": TIME,
     "updated_at": TIME,
-    "schema": SHOWN,
-    "self": SHOWN,
+    "schema": READ_ONLY_TEXT,
+    "self": READ_ONLY_TEXT,
     "resource_type_associations": {
         "type": "array",
         "items": {

@@ -74,8 +74,8 @@ class HostResources(NamedTuple):
 
 async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, str, str]]:
     """Return the servers' devices as (server ID, kind, name on the host)."""
-    disks = await servers.disks_of(db, *server_ids)
-    nics = await servers.nics_of(db, *server_ids)
+    disks = await servers.get_disks(db, *server_ids)
+    nics = await servers.get_nics(db, *server_ids)
     disk_parts = {(row["server_id"], DISK, row["device"].removeprefix("/dev/")) for row in disks}
     return disk_parts | {
         (row["server_id"], INTERFACE, tap_name(row["port_id"])) for row in nics if row["port_id"]
@@ -89,7 +89,7 @@ async def owned(
 
     Readings of other hosts' servers and of unknown devices, such as config drives, are dropped.
     """
-    host_servers = {row["id"]: row for row in await servers.of_host(db, host)}
+    host_servers = {row["id"]: row for row in await servers.list_on_host(db, host)}
     reported_ids = {reading.server_id for reading in readings}
     parts = await parts_of(db, sorted(reported_ids & host_servers.keys()))
     now = [

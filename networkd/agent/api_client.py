@@ -15,7 +15,7 @@ WAIT_S = 20
 SLACK_S = 10.0
 
 
-class Control:
+class ApiClient:
     """Networking API client for one host."""
 
     def __init__(self, api: ServiceLink, host: str) -> None:

@@ -21,7 +21,7 @@ from pyroute2.iproute.linux import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
 from networkd.agent import gratuitous_arp, tap
-from networkd.agent.netns import path_of, within
+from networkd.agent.netns import call_in_namespace, path_of
 from networkd.agent.observe import FLOOD, OF_KERNEL, ON_LINK, SETTINGS
 from networkd.plan.plan import BRIDGE, MACHINE, TAP, VETH, VXLAN, Link, Path
 from networkd.plan.step import (
@@ -40,15 +40,15 @@ from networkd.plan.step import (
 
 # IFA_F_NODAD: skip duplicate address detection, because the agent's addresses are unique.
 NO_DAD = 0x02
-THERE = frozenset({errno.EEXIST})
+ALREADY_EXISTS = frozenset({errno.EEXIST})
 GONE = frozenset({errno.ENOENT, errno.ENODEV, errno.EADDRNOTAVAIL, errno.ESRCH})
 ANY_SCOPE = 255  # RT_SCOPE_NOWHERE, which matches any scope when deleting.
-ONLY_HERE = 253  # RT_SCOPE_LINK
-METRIC_NEAR = {4: 0, 6: 256}  # Metrics that the kernel gives its own routes, by IP version.
+LINK_SCOPE = 253  # RT_SCOPE_LINK
+CONNECTED_METRIC = {4: 0, 6: 256}  # Metrics that the kernel gives its own routes, by IP version.
 
 
 @contextlib.contextmanager
-def tolerant(codes: frozenset[int]) -> Iterator[None]:
+def ignore_errors(codes: frozenset[int]) -> Iterator[None]:
     """Suppress netlink errors whose code means that the step is already done."""
     try:
         yield
@@ -65,7 +65,7 @@ def index_of(kernel: Any, name: str) -> int:
     return int(indexes[0])
 
 
-def _space(stack: ExitStack, name: str) -> dict[str, int]:
+def _namespace_arguments(stack: ExitStack, name: str) -> dict[str, int]:
     """Return the netlink arguments that put a new interface in a namespace.
 
     The machine's namespace needs none.
@@ -77,33 +77,33 @@ def _space(stack: ExitStack, name: str) -> dict[str, int]:
     return {"net_ns_fd": file}
 
 
-def _remove_far_end(link: Link) -> None:
+def _remove_peer(link: Link) -> None:
     """Delete any leftover peer of an earlier veth pair."""
 
     def work() -> None:
-        with IPRoute() as kernel, tolerant(GONE):
+        with IPRoute() as kernel, ignore_errors(GONE):
             for index in kernel.link_lookup(ifname=link.peer):
                 kernel.link("del", index=index)
 
-    within(link.peer_space, work)
+    call_in_namespace(link.peer_space, work)
 
 
 def add_link(space: str, link: Link) -> None:
     """Create an interface. The calling thread must be in the machine's namespace."""
     if link.kind == TAP:
-        within(space, lambda: tap.create(link.name))
+        call_in_namespace(space, lambda: tap.create(link.name))
         return
     if link.kind == VETH:
-        _remove_far_end(link)
-    with ExitStack() as stack, IPRoute() as kernel, tolerant(THERE):
+        _remove_peer(link)
+    with ExitStack() as stack, IPRoute() as kernel, ignore_errors(ALREADY_EXISTS):
         options: dict[str, Any] = {"ifname": link.name, "kind": link.kind, "mtu": link.mtu}
-        options |= _space(stack, space)
+        options |= _namespace_arguments(stack, space)
         if link.mac:
             options["address"] = link.mac
         if link.kind == BRIDGE:
             options |= {"br_mcast_snooping": 0, "br_forward_delay": 0}
         elif link.kind == VETH:
-            far = _space(stack, link.peer_space)
+            far = _namespace_arguments(stack, link.peer_space)
             options["peer"] = {"ifname": link.peer, "mtu": link.mtu, **far}
         elif link.kind == VXLAN:
             key = "vxlan_local" if ip_address(link.local).version == 4 else "vxlan_local6"
@@ -114,7 +114,7 @@ def add_link(space: str, link: Link) -> None:
         try:
             kernel.link("add", **options)
         except NetlinkError as error:
-            if link.kind == VXLAN and error.code in THERE:
+            if link.kind == VXLAN and error.code in ALREADY_EXISTS:
                 message = (
                     f"VXLAN {link.number} on port {link.port} is already in use on this machine"
                 )
@@ -145,13 +145,15 @@ def _route(kernel: Any, paths: tuple[Path, ...]) -> dict[str, Any]:
     if len(hops) > 1:
         return route | {"multipath": hops}
     if not first.via and not first.on_link:
-        route |= _near(kernel, first, hops[0]["oif"], version)
+        route |= _connected_route_attributes(kernel, first, hops[0]["oif"], version)
     return route | {key: value for key, value in hops[0].items() if value}
 
 
-def _near(kernel: Any, path: Path, index: int, version: int) -> dict[str, Any]:
+def _connected_route_attributes(
+    kernel: Any, path: Path, index: int, version: int
+) -> dict[str, Any]:
     """Return the extra attributes that the kernel sets on a connected route."""
-    attributes: dict[str, Any] = {"proto": OF_KERNEL, "priority": METRIC_NEAR[version]}
+    attributes: dict[str, Any] = {"proto": OF_KERNEL, "priority": CONNECTED_METRIC[version]}
     if version == 4:
         link_addresses = [
             entry.get_attr("IFA_LOCAL") for entry in kernel.get_addr(index=index, family=AF_INET)
@@ -161,7 +163,7 @@ def _near(kernel: Any, path: Path, index: int, version: int) -> dict[str, Any]:
             for address in link_addresses
             if ip_address(address) in ip_network(path.destination)
         ]
-        attributes |= {"scope": ONLY_HERE, "prefsrc": sources[0] if sources else None}
+        attributes |= {"scope": LINK_SCOPE, "prefsrc": sources[0] if sources else None}
     return attributes
 
 
@@ -179,7 +181,7 @@ def perform(step: Step, kernel: Any) -> None:
 
 @perform.register
 def _(step: RemoveLink, kernel: Any) -> None:
-    with tolerant(GONE):
+    with ignore_errors(GONE):
         for index in kernel.link_lookup(ifname=step.name):
             kernel.link("del", index=index)
 
@@ -205,14 +207,14 @@ def _(step: AddAddress, kernel: Any) -> None:
     values: dict[str, Any] = {"address": str(parsed.ip), "prefixlen": parsed.network.prefixlen}
     if parsed.version == 6:
         values["flags"] = NO_DAD
-    with tolerant(THERE):
+    with ignore_errors(ALREADY_EXISTS):
         kernel.addr("add", index=index_of(kernel, step.link), **values)
 
 
 @perform.register
 def _(step: RemoveAddress, kernel: Any) -> None:
     parsed = ip_interface(step.address)
-    with tolerant(GONE):
+    with ignore_errors(GONE):
         kernel.addr(
             "del",
             index=index_of(kernel, step.link),
@@ -228,19 +230,19 @@ def _(step: SetRoute, kernel: Any) -> None:
 
 @perform.register
 def _(step: RemoveRoute, kernel: Any) -> None:
-    with tolerant(GONE):
+    with ignore_errors(GONE):
         kernel.route("del", scope=ANY_SCOPE, **_route(kernel, step.paths))
 
 
 @perform.register
 def _(step: AddFlood, kernel: Any) -> None:
-    with tolerant(THERE):
+    with ignore_errors(ALREADY_EXISTS):
         kernel.fdb("append", ifindex=index_of(kernel, step.link), lladdr=FLOOD, dst=step.peer)
 
 
 @perform.register
 def _(step: RemoveFlood, kernel: Any) -> None:
-    with tolerant(GONE):
+    with ignore_errors(GONE):
         kernel.fdb("del", ifindex=index_of(kernel, step.link), lladdr=FLOOD, dst=step.peer)
 
 
@@ -262,11 +264,11 @@ def perform_all(steps: list[Step]) -> list[tuple[Step, str]]:
                 perform(step, kernel)
             except (OSError, NetlinkError) as error:
                 failed.append((step, str(error)))
-    gratuitous_arp.send_all(announced(steps))
+    gratuitous_arp.send_all(addresses_to_announce(steps))
     return failed
 
 
-def announced(steps: list[Step]) -> list[tuple[str, str]]:
+def addresses_to_announce(steps: list[Step]) -> list[tuple[str, str]]:
     """Return the (interface, IPv4 address) pairs to announce with gratuitous ARP."""
     announcements = []
     for step in steps:

@@ -41,7 +41,7 @@ async def remove_all(env: Env, host: str) -> list[str]:
     table = f"table {host_firewall.FAMILY} {host_firewall.name(host)}"
     if shutil.which("nft", path=command.PATH):  # Without nft, the table was never created.
         try:
-            await forwarding.settle(host_firewall.name(host), ())
+            await forwarding.reconcile(host_firewall.name(host), ())
         except RingstackError as error:
             failed.append(error.message)
         removal = f"{table}\ndelete {table}\n"

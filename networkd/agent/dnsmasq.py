@@ -84,7 +84,9 @@ def orphaned_leases(text: str, assignments: Iterable[tuple[str, str]]) -> set[st
     return {row[2] for row in rows if len(row) == 5} - {address for _, address in assignments}
 
 
-def in_the_way(leases: set[tuple[str, str]], assignments: Iterable[tuple[str, str]]) -> set[str]:
+def conflicting_leases(
+    leases: set[tuple[str, str]], assignments: Iterable[tuple[str, str]]
+) -> set[str]:
     """Return the addresses that are leased to one MAC but assigned to another."""
     owners: dict[str, set[str]] = {}
     for mac, address in assignments:
@@ -92,7 +94,7 @@ def in_the_way(leases: set[tuple[str, str]], assignments: Iterable[tuple[str, st
     return {address for mac, address in leases if address in owners and mac not in owners[address]}
 
 
-def text_of(path: Path) -> str:
+def read_text_or_empty(path: Path) -> str:
     """Return the contents of a file, or an empty string if it does not exist."""
     with contextlib.suppress(FileNotFoundError):
         return path.read_text()
@@ -101,7 +103,7 @@ def text_of(path: Path) -> str:
 
 def replace(path: Path, text: str) -> bool:
     """Replace a file atomically. Return False if it already had this content."""
-    if path.exists() and text_of(path) == text:
+    if path.exists() and read_text_or_empty(path) == text:
         return False
     temporary = path.with_name(f".{path.name}.new")
     temporary.write_text(text)
@@ -110,7 +112,7 @@ def replace(path: Path, text: str) -> bool:
     return True
 
 
-def process_of(directory: Path) -> int | None:
+def find_pid(directory: Path) -> int | None:
     """Return the PID of the dnsmasq running for a directory, or None."""
     try:
         pid = int((directory / PID).read_text())
@@ -140,17 +142,17 @@ class Dnsmasqs:
     def _needs_restart(self, service: Service, *, full: bool) -> bool:
         """Return True if the configuration changed, a lease is stale or the namespace is gone."""
         directory = self._root / service.id
-        pid = process_of(directory)
+        pid = find_pid(directory)
         if pid is not None and not is_within(pid, service.space):
             return True
-        if text_of(directory / CONFIG) != configuration(service, directory):
+        if read_text_or_empty(directory / CONFIG) != configuration(service, directory):
             return True
         return bool(self._stale(service, full=full))
 
     def _stale(self, service: Service, *, full: bool) -> set[str]:
         """Return the addresses whose leases must be removed."""
-        text = text_of(self._root / service.id / LEASES)
-        conflicting = in_the_way(parse_leases(text), service.leases)
+        text = read_text_or_empty(self._root / service.id / LEASES)
+        conflicting = conflicting_leases(parse_leases(text), service.leases)
         return conflicting | orphaned_leases(text, service.leases) if full else conflicting
 
     def _write(self, service: Service) -> str:
@@ -184,7 +186,7 @@ class Dnsmasqs:
         """Return True if a process that was running has exited."""
         running = self._running
         return await self._env.offload(
-            lambda: any(process_of(self._root / service_id) is None for service_id in running)
+            lambda: any(find_pid(self._root / service_id) is None for service_id in running)
         )
 
     def _directories(self) -> set[str]:
@@ -196,15 +198,17 @@ class Dnsmasqs:
         if await self._env.offload(partial(self._needs_restart, service, full=full)):
             await self.stop(service.id)
         files = await self._env.offload(lambda: self._write(service))
-        pid, read = process_of(self._root / service.id), self._root / service.id / READ
+        pid, read = find_pid(self._root / service.id), self._root / service.id / READ
         if pid is not None:
-            if text_of(read) != files:
+            if read_text_or_empty(read) != files:
                 os.kill(pid, signal.SIGHUP)
                 replace(read, files)
             return
         self._purge(service)
         done = await command.run(
-            *netns.tool(service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}")
+            *netns.command_in_namespace(
+                service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}"
+            )
         )
         if done.status:
             raise Unavailable("Dnsmasq", done.errors[:500] or f"status {done.status}")
@@ -214,7 +218,7 @@ class Dnsmasqs:
         """Remove stale leases from the lease file. The process must be stopped."""
         path = self._root / service.id / LEASES
         if away := self._stale(service, full=True):
-            lines = text_of(path).splitlines()
+            lines = read_text_or_empty(path).splitlines()
             remaining = [line for line in lines if not away.intersection(line.split()[2:3])]
             replace(path, "".join(f"{line}\n" for line in remaining))
 
@@ -231,13 +235,13 @@ class Dnsmasqs:
 
     async def stop(self, service_id: str) -> None:
         """Stop a process, leaving its leases in the lease file."""
-        pid = process_of(self._root / service_id)
+        pid = find_pid(self._root / service_id)
         if pid is None:
             return
         os.kill(pid, signal.SIGTERM)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + STOP_S
-        while process_of(self._root / service_id) == pid:
+        while find_pid(self._root / service_id) == pid:
             if loop.time() > deadline:
                 os.kill(pid, signal.SIGKILL)
                 deadline += STOP_S

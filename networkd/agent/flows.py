@@ -13,7 +13,7 @@ from socket import AF_INET
 
 from core.env import Env
 from networkd.agent import netfilter
-from networkd.agent.netns import path_of, within
+from networkd.agent.netns import call_in_namespace, path_of
 from networkd.contract import Router
 from networkd.plan.conntrack_limits import BEGAN, SPOKEN_TO
 from networkd.plan.flows import Translations
@@ -22,7 +22,7 @@ Work = Callable[[], object]  # Runs in a thread inside the namespace.
 Done = Callable[[], None]
 
 
-def end_stale(router: Router, left: frozenset[str]) -> int:
+def delete_stale(router: Router, left: frozenset[str]) -> int:
     """Delete the connections that a router's current translations do not allow.
 
     This includes connections of the released addresses in `left`.
@@ -34,27 +34,27 @@ def end_stale(router: Router, left: frozenset[str]) -> int:
         OSError: A netlink request failed.
     """
     allow = Translations(router, left).allow
-    return netfilter.end(
+    return netfilter.delete_connections(
         connection
-        for connection in netfilter.tracked(AF_INET)
+        for connection in netfilter.tracked_connections(AF_INET)
         if not allow(netfilter.flow(connection))
     )
 
 
-def end_owned(numbers: set[int]) -> None:
+def delete_for_ports(numbers: set[int]) -> None:
     """Delete all connections marked with the given port numbers, or raise OSError."""
     for number in sorted(numbers):
-        netfilter.end_marked(number << 16, BEGAN)
-        netfilter.end_marked(number, SPOKEN_TO)
+        netfilter.delete_by_mark(number << 16, BEGAN)
+        netfilter.delete_by_mark(number, SPOKEN_TO)
 
 
-def end_others(owners: set[int]) -> None:
+def delete_for_unknown_ports(owners: set[int]) -> None:
     """Delete all connections of ports that are not in `owners`, or raise OSError."""
     marks = netfilter.marks()
-    end_owned({half for mark in marks for half in halves(mark)} - owners)
+    delete_for_ports({half for mark in marks for half in port_numbers_in_mark(mark)} - owners)
 
 
-def halves(mark: int) -> set[int]:
+def port_numbers_in_mark(mark: int) -> set[int]:
     """Return the port numbers encoded in a connection mark."""
     return {(mark & BEGAN) >> 16, mark & SPOKEN_TO} - {0}
 
@@ -88,14 +88,20 @@ class Flows:
         """
         now, tracked = set(owners.items()), self._owned.get(space)
         if tracked is None:
-            work, done = partial(end_others, set(owners.values())), self._owned.__setitem__
+            work, done = (
+                partial(delete_for_unknown_ports, set(owners.values())),
+                self._owned.__setitem__,
+            )
             self._start(space, space, work, partial(done, space, now))
             return
         tracked |= now
         if gone := tracked - now:
             numbers = {number for _, number in gone}
             self._start(
-                space, space, partial(end_owned, numbers), partial(tracked.difference_update, gone)
+                space,
+                space,
+                partial(delete_for_ports, numbers),
+                partial(tracked.difference_update, gone),
             )
 
     def translate(self, space: str, router: Router, holders: Iterable[tuple[str, str]]) -> None:
@@ -113,7 +119,7 @@ class Flows:
                 tracked.difference_update(gone)
 
             left = frozenset(address for address, _ in gone)
-            self._start(space, router.id, partial(end_stale, router, left), done)
+            self._start(space, router.id, partial(delete_stale, router, left), done)
 
     def forget(self, space: str) -> None:
         """Drop the state of a deleted namespace, whose connections were deleted with it."""
@@ -137,7 +143,7 @@ class Flows:
             concerns, work, done = due
             try:
                 async with self._one:
-                    await self._env.offload(partial(within, space, work))
+                    await self._env.offload(partial(call_in_namespace, space, work))
             except OSError as error:
                 if path_of(space).exists():
                     self._failed[space] = concerns, f"failed to terminate connections: {error}"

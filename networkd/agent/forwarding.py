@@ -39,7 +39,7 @@ async def _items(kind: str, *listed: str) -> list[dict[str, Any]]:
     return [item[kind] for item in items if kind in item]
 
 
-async def settle(mark: str, networks: Iterable[str]) -> None:
+async def reconcile(mark: str, networks: Iterable[str]) -> None:
     """Add accept rules for `networks` to each forward chain whose policy is drop.
 
     Other rules that carry `mark` are deleted.

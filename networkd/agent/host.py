@@ -19,14 +19,14 @@ from networkd.agent.kernel import Kernel, describe_step
 from networkd.agent.metadata import Metadata
 from networkd.contract import HostReport
 from networkd.plan import host_firewall, underlay
-from networkd.plan.diff import NOTHING, ObservedNamespace, clashes, steps
+from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, clashes, steps
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import MACHINE, Plan, Space, Table
+from networkd.plan.plan import MACHINE, Namespace, Plan, Table
 from networkd.plan.step import Rules, Step
 
 log = logging.getLogger("ringstack.network")
 
-ROUNDS_MAX = 3
+PASSES_MAX = 3
 
 
 class Host:
@@ -37,7 +37,7 @@ class Host:
         self._dnsmasqs = Dnsmasqs(env, host_space)
         self._metadata = metadata
         self._host_space = host_space
-        self._settled: dict[str, Space] = {}
+        self._settled: dict[str, Namespace] = {}
         self._seen: dict[str, ObservedNamespace] = {}
         # Rules observed to be loaded, by namespace.
         self._ruled: dict[str, tuple[Table, ...]] = {}
@@ -53,7 +53,7 @@ class Host:
         if full:
             self._settled.clear()
         failed: dict[str, str] = {}
-        for _ in range(ROUNDS_MAX):
+        for _ in range(PASSES_MAX):
             failed, done = await self._round(plan)
             if not done:
                 break
@@ -71,7 +71,7 @@ class Host:
         """Make other firewalls' chains accept the traffic that the machine translates."""
         try:
             if plan.nat or self._nat != plan.nat:
-                await forwarding.settle(host_firewall.name(self._host_space), plan.nat)
+                await forwarding.reconcile(host_firewall.name(self._host_space), plan.nat)
         except RingstackError as error:
             self._nat = None
             return {self._host_space: error.message}
@@ -115,7 +115,7 @@ class Host:
         """Reconcile the unsettled namespaces once. Return the errors and the step count."""
         making: list[Step] = []
         wiring: list[Step] = []
-        clean: list[Space] = []
+        clean: list[Namespace] = []
         failed: dict[str, str] = {}
         for space in plan.spaces.values():
             if self._settled.get(space.name) == space:
@@ -187,14 +187,14 @@ class Host:
         Raises:
             Unavailable: The machine's namespace cannot be read.
         """
-        observed = await self._kernel.see(Space(MACHINE)) or NOTHING
+        observed = await self._kernel.see(Namespace(MACHINE)) or EMPTY_NAMESPACE
         mtus = underlay.mtus(ground, observed.links, observed.addresses)
         return HostReport("", ground.tunnel_address, physical=dict(ground.bridges), mtus=mtus)
 
     def report(self, plan: Plan, ground: HostConfig, faults: dict[str, str]) -> HostReport:
         """Return a report of the host's observed state."""
         ports = [port for port, location in plan.ports.items() if self.wired(*location)]
-        observed = self._seen.get(MACHINE, NOTHING)
+        observed = self._seen.get(MACHINE, EMPTY_NAMESPACE)
         routers = [router for router, space in plan.routers.items() if space in self._seen]
         return HostReport(
             plan.version,

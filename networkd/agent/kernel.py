@@ -31,13 +31,13 @@ from networkd.agent import apply, gratuitous_arp, netfilter, observe
 from networkd.agent import netns as inside
 from networkd.agent.watch import Changes
 from networkd.plan.diff import TABLES, ObservedNamespace
-from networkd.plan.plan import MACHINE, Space, Table
-from networkd.plan.step import AddLink, AddSpace, Rules, Step, transaction
+from networkd.plan.plan import MACHINE, Namespace, Table
+from networkd.plan.step import AddLink, AddNamespace, Rules, Step, transaction
 
-AGAIN_S = (0.5, 2.0)
+REANNOUNCE_DELAYS_S = (0.5, 2.0)
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class LoadedTables(msgspec.Struct, frozen=True):
     """The tables loaded in the kernel at a given nftables generation.
 
     For the machine's namespace, `text` is their `nft` listing.
@@ -54,10 +54,10 @@ class Kernel:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._announcing: set[asyncio.Task[None]] = set()
-        self._loaded: dict[str, Loaded] = {}  # By namespace.
+        self._loaded: dict[str, LoadedTables] = {}  # By namespace.
         self._changes = Changes()
 
-    async def see(self, desired: Space) -> ObservedNamespace | None:
+    async def see(self, desired: Namespace) -> ObservedNamespace | None:
         """Return the observed state of a namespace, or None if it does not exist.
 
         Raises:
@@ -72,7 +72,7 @@ class Kernel:
                 self._changes.begin(desired.name)
                 return observe.read_namespace(tuple(desired.settings), devices)
 
-            return inside.within(desired.name, work)
+            return inside.call_in_namespace(desired.name, work)
 
         try:
             if desired.name != MACHINE and not inside.path_of(desired.name).exists():
@@ -92,7 +92,7 @@ class Kernel:
             observed, tables=digests, loaded=tuple(loaded.tables.values())
         )
 
-    async def _standing(self, space: str) -> Loaded | None:
+    async def _standing(self, space: str) -> LoadedTables | None:
         """Return the loaded tables if they are unchanged, else None. Can raise Unavailable."""
         loaded = self._loaded.get(space)
         if loaded is None:
@@ -125,7 +125,7 @@ class Kernel:
         looked_at = list(spaces)
         return await self._env.offload(lambda: list(filter(self._changes.has_changed, looked_at)))
 
-    async def disturbed(self, spaces: Iterable[Space]) -> list[str]:
+    async def disturbed(self, spaces: Iterable[Namespace]) -> list[str]:
         """Return the namespaces that are gone or whose rules or settings were altered."""
         looked_at = [space for space in spaces if space.name != MACHINE]
         modified = await self._env.offload(
@@ -135,10 +135,10 @@ class Kernel:
             modified.append(MACHINE)
         return modified
 
-    def _undisturbed(self, space: Space) -> bool:
+    def _undisturbed(self, space: Namespace) -> bool:
         loaded = self._loaded.get(space.name)
         try:
-            settings, generation = inside.within(
+            settings, generation = inside.call_in_namespace(
                 space.name, lambda: (observe.settings(space.settings), netfilter.generation())
             )
         except OSError:
@@ -148,16 +148,20 @@ class Kernel:
     async def _generation(self, space: str) -> int:
         """Return the nftables generation of a namespace, or raise Unavailable."""
         try:
-            return await self._env.offload(partial(inside.within, space, netfilter.generation))
+            return await self._env.offload(
+                partial(inside.call_in_namespace, space, netfilter.generation)
+            )
         except OSError as error:
             raise Unavailable("Rules", f"{space}: {error}") from None
 
-    async def _tables(self, space: Space) -> list[tuple[str, str]]:
+    async def _tables(self, space: Namespace) -> list[tuple[str, str]]:
         """List the agent's tables in a namespace, or raise Unavailable.
 
         In the machine's namespace, which other clouds may share, only planned tables are listed.
         """
-        done = await command.run(*inside.tool(space.name, "nft", "-j", "list", "tables"))
+        done = await command.run(
+            *inside.command_in_namespace(space.name, "nft", "-j", "list", "tables")
+        )
         if done.status:
             raise Unavailable("Rules", f"{space.name}: {done.errors}")
         rows = [item.get("table") for item in msgspec.json.decode(done.output)["nftables"]]
@@ -191,10 +195,10 @@ class Kernel:
             work = partial(apply.perform_all, steps)
             if space == MACHINE:
                 return await self._env.offload(work)
-            failed = await self._env.offload(lambda: inside.within(space, work))
+            failed = await self._env.offload(lambda: inside.call_in_namespace(space, work))
         except (OSError, NetlinkError) as error:
             return [(step, str(error)) for step in steps]
-        if announced := apply.announced(steps):
+        if announced := apply.addresses_to_announce(steps):
             task = asyncio.create_task(self._announce_again(space, announced))
             self._announcing.add(task)
             task.add_done_callback(self._announcing.discard)
@@ -202,11 +206,13 @@ class Kernel:
 
     async def _announce_again(self, space: str, announced: list[tuple[str, str]]) -> None:
         """Repeat announcements, because a new interface may not have carried the first."""
-        for wait_s in AGAIN_S:
+        for wait_s in REANNOUNCE_DELAYS_S:
             await asyncio.sleep(wait_s)
             with contextlib.suppress(OSError):  # The namespace may have been deleted.
                 await self._env.offload(
-                    lambda: inside.within(space, partial(gratuitous_arp.send_all, announced))
+                    lambda: inside.call_in_namespace(
+                        space, partial(gratuitous_arp.send_all, announced)
+                    )
                 )
 
     async def _add_space(self, step: Step) -> list[tuple[Step, str]]:
@@ -223,10 +229,12 @@ class Kernel:
             loaded = self._loaded.pop(step.space, None)
             # The rules changed since they were observed.
             if loaded is None or loaded.generation != before:
-                loaded = Loaded(before, {})
+                loaded = LoadedTables(before, {})
                 step = msgspec.structs.replace(step, known=())
             data = transaction(step).encode()
-            done = await command.run(*inside.tool(step.space, "nft", "-f", "-"), data=data)
+            done = await command.run(
+                *inside.command_in_namespace(step.space, "nft", "-f", "-"), data=data
+            )
             after = await self._generation(step.space)
         except RingstackError as error:
             return [(step, error.message)]
@@ -238,7 +246,7 @@ class Kernel:
                 key: table for key, table in loaded.tables.items() if key not in step.stale
             }
             text = await self._text(replaced) if step.space == MACHINE else b""
-            self._loaded[step.space] = Loaded(after, unchanged | replaced, text)
+            self._loaded[step.space] = LoadedTables(after, unchanged | replaced, text)
         return []
 
 
@@ -246,7 +254,7 @@ def _batch_key(step: Step) -> tuple[str, str]:
     """Return the key by which consecutive steps are batched."""
     if isinstance(step, Rules):
         return "rules", step.space
-    if isinstance(step, AddSpace):
+    if isinstance(step, AddNamespace):
         return "space", step.space
     if isinstance(step, AddLink):
         return "links", ""

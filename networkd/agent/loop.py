@@ -18,9 +18,9 @@ import msgspec
 
 from core.env import Env
 from core.errors import NotFound, RingstackError
-from networkd.agent.api_client import Control
+from networkd.agent.api_client import ApiClient
 from networkd.agent.host import Host
-from networkd.agent.state_file import Memory
+from networkd.agent.state_file import StateFile
 from networkd.agent.watch import Watch
 from networkd.contract import HostReport, HostState, Network, Router
 from networkd.plan.host_config import HostConfig
@@ -29,9 +29,9 @@ from networkd.plan.state import plan
 
 log = logging.getLogger("ringstack.network")
 
-LIFE_S = 4.0  # Heartbeat interval. A host counts as dead after 15 s.
-FULL_ROUND_S = 60.0
-LOOK_S = 5.0  # Interval between checks for external changes.
+HEARTBEAT_S = 4.0  # Heartbeat interval. A host counts as dead after 15 s.
+FULL_PASS_S = 60.0
+DRIFT_CHECK_S = 5.0  # Interval between checks for external changes.
 RETRY_S, RETRY_MAX_S = 0.2, 5.0
 
 
@@ -50,10 +50,10 @@ class Loop:
     def __init__(
         self,
         env: Env,
-        control: Control,
+        control: ApiClient,
         host: Host,
         ground: HostConfig,
-        memory: Memory,
+        memory: StateFile,
         gauges: dict[str, float],
         follow: Callable[[HostConfig], HostConfig],
     ) -> None:
@@ -122,7 +122,7 @@ class Loop:
             full = self._disturbed or loop.time() >= full_at
             self._disturbed = False
             if full:
-                full_at = loop.time() + FULL_ROUND_S
+                full_at = loop.time() + FULL_PASS_S
                 self._ground = self._follow(self._ground)
             self._changed.clear()
             await self._round(full=full)
@@ -134,7 +134,7 @@ class Loop:
             }
             failing = bool(self.faults)
             wait_s = delay_s if failing else full_at - loop.time()
-            delay_s = min(delay_s * 2, FULL_ROUND_S) if failing else RETRY_S
+            delay_s = min(delay_s * 2, FULL_PASS_S) if failing else RETRY_S
             if await self._hears(wait_s):
                 delay_s = RETRY_S
 
@@ -149,9 +149,11 @@ class Loop:
         while not self._changed.is_set():
             left_s = end - loop.time()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(min(left_s, LOOK_S), 0.0)):
+                async with asyncio.timeout(max(min(left_s, DRIFT_CHECK_S), 0.0)):
                     await self._changed.wait()
-            if not self._changed.is_set() and (left_s <= LOOK_S or await self._host.disturbed()):
+            if not self._changed.is_set() and (
+                left_s <= DRIFT_CHECK_S or await self._host.disturbed()
+            ):
                 return False
         return True
 
@@ -192,6 +194,6 @@ class Loop:
     async def live(self) -> None:
         """Send heartbeats and limit the size of logs that guests can fill, forever."""
         while True:
-            await asyncio.sleep(LIFE_S)
+            await asyncio.sleep(HEARTBEAT_S)
             self._host.bound_logs()
             await self._send_report()

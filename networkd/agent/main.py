@@ -21,11 +21,11 @@ from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from core.runtime.netns import host_namespace
 from networkd.agent import prerequisites, settings
-from networkd.agent.api_client import Control
+from networkd.agent.api_client import ApiClient
 
 log = logging.getLogger("ringstack.network")
 
-LOOK_AGAIN_S = 10.0
+PREREQUISITE_POLL_S = 10.0
 
 
 async def serve(data: Path) -> None:
@@ -49,7 +49,7 @@ async def serve(data: Path) -> None:
     while missing and not stop.is_set():
         if last_message != (last_message := "; ".join(missing)):
             log.error("networking is unavailable on this machine: %s", last_message)
-        await asyncio.wait([waiting], timeout=LOOK_AGAIN_S)
+        await asyncio.wait([waiting], timeout=PREREQUISITE_POLL_S)
         missing = prerequisites.missing()
     if stop.is_set():
         return
@@ -59,18 +59,18 @@ async def serve(data: Path) -> None:
     from networkd.agent.host import Host
     from networkd.agent.loop import Loop
     from networkd.agent.metadata import Metadata
-    from networkd.agent.state_file import FILE, Memory
+    from networkd.agent.state_file import FILE, StateFile
 
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)
-    closed = settings.closed(installation, config)
+    closed = settings.internal_port_ranges(installation, config)
     host_settings = settings.load(installation.data)
-    ground = settings.ground(host_settings, config, space, closed)
+    ground = settings.build_host_config(host_settings, config, space, closed)
     metadata = Metadata(env, api)
     host = Host(env, space, metadata)
-    memory = Memory(installation.data / FILE)
-    follow = partial(settings.follow_names, settings=host_settings)
-    loop = Loop(env, Control(api, config.node), host, ground, memory, gauges, follow)
+    memory = StateFile(installation.data / FILE)
+    follow = partial(settings.with_current_name_servers, settings=host_settings)
+    loop = Loop(env, ApiClient(api, config.node), host, ground, memory, gauges, follow)
     metadata.owner = loop.owner
     works = (loop.follow(), loop.work(), loop.live())
     tasks = [asyncio.create_task(work) for work in works]

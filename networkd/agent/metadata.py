@@ -22,7 +22,7 @@ from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
-from networkd.agent.netns import within
+from networkd.agent.netns import call_in_namespace
 from networkd.plan.plan import Listener
 
 log = logging.getLogger("ringstack.metadata")
@@ -33,21 +33,21 @@ BODY_BYTES_MAX = 64 << 10
 SIGNAL = "/signal/"
 READ_S = 10.0  # Time allowed between the end of a request's headers and the end of its body.
 TIMEOUT_S = 20.0
-AT_ONCE_MAX = 32
-AT_ONCE_LINK_MAX = 8  # For all guests behind one interface.
-AT_ONCE_PORT_MAX = 4  # For one guest.
+CONCURRENT_MAX = 32
+CONCURRENT_PER_LINK_MAX = 8  # For all guests behind one interface.
+CONCURRENT_PER_PORT_MAX = 4  # For one guest.
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT"})
 
 Owner = Callable[[str, str], str | None]
 
 
-def nobody(network: str, address: str) -> str | None:
+def no_owner(network: str, address: str) -> str | None:
     """Return None. This is the default owner lookup, which finds no port."""
     del network, address
     return None
 
 
-def plain(status: int, text: str) -> Response:
+def text_response(status: int, text: str) -> Response:
     """Return a plain-text response."""
     return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())
 
@@ -102,10 +102,10 @@ class Metadata:
     def __init__(self, env: Env, api: ServiceLink) -> None:
         self._env = env
         self._api = api
-        self.owner: Owner = nobody
+        self.owner: Owner = no_owner
         # By the ID of the port that the agent listens on.
         self._doors: dict[str, MetadataListener] = {}
-        self._free = asyncio.Semaphore(AT_ONCE_MAX)
+        self._free = asyncio.Semaphore(CONCURRENT_MAX)
         self._asking: Counter[str] = Counter()  # Requests in progress, by port.
 
     async def settle(self, desired: dict[str, Listener]) -> dict[str, str]:
@@ -123,9 +123,9 @@ class Metadata:
 
     async def _open(self, listener: Listener) -> MetadataListener:
         bound_socket = await self._env.offload(
-            lambda: within(listener.space, partial(_socket, listener.link))
+            lambda: call_in_namespace(listener.space, partial(_socket, listener.link))
         )
-        places = asyncio.Semaphore(AT_ONCE_LINK_MAX)
+        places = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
         server = HttpServer(partial(self._handle, listener.network, places))
         await server.listen(listener=bound_socket)
         return MetadataListener(listener, bound_socket, server)
@@ -142,13 +142,13 @@ class Metadata:
     async def _handle(self, network: str, places: asyncio.Semaphore, request: Request) -> Response:
         port_id = self.owner(network, request.peer)
         if port_id is None:
-            return plain(404, "no server on this network matches the source address")
+            return text_response(404, "no server on this network matches the source address")
         if not safe_path(request.path):
-            return plain(404, "metadata not found")
+            return text_response(404, "metadata not found")
         if request.method not in METHODS:
-            return plain(405, "method not allowed: metadata is read-only")
-        if self._asking[port_id] >= AT_ONCE_PORT_MAX:
-            return plain(503, "too many concurrent requests; try again")
+            return text_response(405, "method not allowed: metadata is read-only")
+        if self._asking[port_id] >= CONCURRENT_PER_PORT_MAX:
+            return text_response(503, "too many concurrent requests; try again")
         self._asking[port_id] += 1
         try:
             async with asyncio.timeout(READ_S):
@@ -156,12 +156,12 @@ class Metadata:
             async with places, self._free:
                 return await self._forward(port_id, request, body)
         except TimeoutError:
-            return plain(408, "the request took too long to arrive")
+            return text_response(408, "the request took too long to arrive")
         except Unavailable as error:
             log.warning("metadata request for port %s failed: %s", port_id, error.message)
-            return plain(503, "the Compute API cannot be reached; try again")
+            return text_response(503, "the Compute API cannot be reached; try again")
         except Refused as error:
-            return plain(413 if error.code == "EntityTooLarge" else 400, error.message)
+            return text_response(413 if error.code == "EntityTooLarge" else 400, error.message)
         finally:
             self._asking[port_id] -= 1
             self._asking += Counter()  # Drop the entries whose count is zero.
@@ -176,7 +176,7 @@ class Metadata:
         if reply.status in {401, 403} or reply.status >= 500:
             raise Unavailable("Metadata", f"status {reply.status}")
         if reply.status == 404:
-            return plain(404, "metadata not found")
+            return text_response(404, "metadata not found")
         kind = reply.headers.get("content-type", "text/plain")
         if request.method == "HEAD":
             return Response(reply.status, [("Content-Type", kind)], length=len(reply.body))

@@ -59,7 +59,7 @@ def _message(kind: int, flags: int, body: bytes, family: int = socket.AF_UNSPEC)
     return HEAD.pack(length, kind, REQUEST | flags, 0, 0) + FAMILY.pack(family, 0, 0) + body
 
 
-def _opened() -> socket.socket:
+def _open_socket() -> socket.socket:
     netlink = socket.socket(
         socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_NETFILTER
     )
@@ -67,7 +67,7 @@ def _opened() -> socket.socket:
     return netlink
 
 
-def _answers(netlink: socket.socket) -> Iterator[memoryview]:
+def _replies(netlink: socket.socket) -> Iterator[memoryview]:
     """Yield the bodies of reply messages until the kernel signals the end."""
     while True:
         data = memoryview(netlink.recv(READ_BYTES))
@@ -86,17 +86,17 @@ def _answers(netlink: socket.socket) -> Iterator[memoryview]:
 
 def generation() -> int:
     """Return the nftables generation, which every change to the rules increments."""
-    with _opened() as netlink:
+    with _open_socket() as netlink:
         netlink.send(_message(GET_GENERATION, ACKNOWLEDGE, b""))
-        replies = [dict(attributes(body)) for body in _answers(netlink)]
+        replies = [dict(attributes(body)) for body in _replies(netlink)]
     return int(NUMBER.unpack(replies[0][GENERATION_ID])[0])
 
 
-def tracked(family: int = socket.AF_UNSPEC) -> Iterator[memoryview]:
+def tracked_connections(family: int = socket.AF_UNSPEC) -> Iterator[memoryview]:
     """Yield the raw attributes of each tracked connection."""
-    with _opened() as netlink:
+    with _open_socket() as netlink:
         netlink.send(_message(GET, DUMP, b"", family))
-        yield from _answers(netlink)
+        yield from _replies(netlink)
 
 
 def marks() -> set[int]:
@@ -105,36 +105,36 @@ def marks() -> set[int]:
     The dump is searched for a byte pattern instead of being parsed.
     """
     raw_marks: set[bytes] = set()
-    with _opened() as netlink:
+    with _open_socket() as netlink:
         netlink.send(_message(GET, DUMP, b""))
         while HEAD.unpack_from(data := netlink.recv(READ_BYTES))[1] not in {ERROR, DONE}:
             raw_marks.update(MARKED.findall(data))
     return {int(NUMBER.unpack(raw_mark)[0]) for raw_mark in raw_marks}
 
 
-def end_marked(mark: int, mask: int) -> None:
+def delete_by_mark(mark: int, mask: int) -> None:
     """Delete all connections whose masked mark equals `mark`, in one request."""
     assert mark
     assert mask
     body = attribute(MARK, NUMBER.pack(mark)) + attribute(MARK_MASK, NUMBER.pack(mask))
-    with _opened() as netlink:
+    with _open_socket() as netlink:
         netlink.send(_message(DELETE, ACKNOWLEDGE, body))
-        for _ in _answers(netlink):
+        for _ in _replies(netlink):
             pass
 
 
-def end(connections: Iterable[memoryview]) -> int:
-    """Delete connections from `tracked` and return their number.
+def delete_connections(connections: Iterable[memoryview]) -> int:
+    """Delete connections from `tracked_connections` and return their number.
 
     Connections that have already ended are not an error.
     """
     left, count = iter(connections), 0
-    with _opened() as netlink:
-        while batch := [_ending(connection) for connection in islice(left, BATCH)]:
+    with _open_socket() as netlink:
+        while batch := [_delete_message(connection) for connection in islice(left, BATCH)]:
             netlink.send(b"".join(batch))
             for _ in batch:
                 try:
-                    for _ in _answers(netlink):
+                    for _ in _replies(netlink):
                         pass
                 except OSError as error:
                     if error.errno != errno.ENOENT:
@@ -143,7 +143,7 @@ def end(connections: Iterable[memoryview]) -> int:
     return count
 
 
-def _ending(connection: memoryview) -> bytes:
+def _delete_message(connection: memoryview) -> bytes:
     body = b"".join(
         attribute(kind | (NESTED if kind == OWN else 0), bytes(value))
         for kind, value in attributes(connection)

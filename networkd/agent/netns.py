@@ -24,7 +24,7 @@ def path_of(name: str) -> Path:
     return NAMED / name
 
 
-def tool(space: str, *command: str) -> tuple[str, ...]:
+def command_in_namespace(space: str, *command: str) -> tuple[str, ...]:
     """Return the command line that runs a tool in a namespace.
 
     This avoids `ip netns exec`, which copies the machine's mounts and so keeps unmounted file
@@ -39,7 +39,7 @@ def _set(file: int) -> None:
         raise OSError(number, os.strerror(number))
 
 
-def within(name: str, function: Callable[[], T]) -> T:
+def call_in_namespace(name: str, function: Callable[[], T]) -> T:
     """Call a function with the current thread inside a namespace.
 
     Never call this in the event loop's thread: use `Env.offload`. Sockets that the function creates

@@ -21,7 +21,7 @@ PACKAGES = tuple(sorted(set(PROGRAMS.values())))
 TUN = Path("/dev/net/tun")
 # Parent of ipv4/neigh/default/gc_thresh3 and similar settings.
 NEIGHBOURS = Path("/proc/sys/net")
-ROOM = {"gc_thresh2": 1 << 15, "gc_thresh3": 1 << 16}
+NEIGHBOUR_LIMITS = {"gc_thresh2": 1 << 15, "gc_thresh3": 1 << 16}
 BRIDGE_FILTER = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
 
 
@@ -37,7 +37,7 @@ def raise_neighbour_limits(settings: Path = NEIGHBOURS) -> str:
     """
     try:
         for version in ("ipv4", "ipv6"):
-            for name, minimum in ROOM.items():
+            for name, minimum in NEIGHBOUR_LIMITS.items():
                 path = settings / version / "neigh/default" / name
                 # The setting exists only in the initial namespace.
                 if path.exists() and int(path.read_text()) < minimum:

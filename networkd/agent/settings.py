@@ -29,7 +29,7 @@ from core.errors import Corrupt
 from core.installation import Config, Installation
 from core.real import write_durably
 from networkd.plan import values
-from networkd.plan.host_config import TRACKED_MAX, TUNNEL_PORT, HostConfig
+from networkd.plan.host_config import CONNTRACK_MAX, TUNNEL_PORT, HostConfig
 
 FILE = "network.json"
 VOLUMES_PORT = "block/port"  # Written by blockd, which starts before this agent.
@@ -37,7 +37,7 @@ NODE_PORTS = 128  # Ports above that of noded, one for each objectd.
 PORT_MAX = 65_535
 RESOLVERS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 NAME_SERVER = re.compile(r"^nameserver\s+(\d+\.\d+\.\d+\.\d+)\s*$", re.MULTILINE)
-TRACKED_MAX_FILE = Path("/proc/sys/net/netfilter/nf_conntrack_max")
+CONNTRACK_MAX_FILE = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -89,7 +89,7 @@ def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
     return ()
 
 
-def follow_names(
+def with_current_name_servers(
     ground: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
 ) -> HostConfig:
     """Return the host configuration updated with the machine's current name servers.
@@ -113,7 +113,7 @@ def tunnel_address(settings: Settings, config: Config) -> str:
     return "" if address.is_unspecified or address.is_loopback else str(address)
 
 
-def closed(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
+def internal_port_ranges(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
     """Return the ranges of ports that node daemons use among themselves.
 
     These are the port of noded, the ports above it (`ring.new_devices`) and the volume port. The
@@ -131,22 +131,22 @@ def closed(installation: Installation, config: Config) -> tuple[tuple[int, int],
     return tuple(zip(starts, ends, strict=True))
 
 
-def tracked_max() -> int:
+def conntrack_max() -> int:
     """Return the maximum number of connections that the kernel tracks."""
     try:
-        return int(TRACKED_MAX_FILE.read_text())
+        return int(CONNTRACK_MAX_FILE.read_text())
     except OSError:  # The kernel only starts tracking once a rule requires it.
-        return first_tracked_max(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
+        return default_conntrack_max(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
 
 
-def first_tracked_max(memory_bytes: int) -> int:
+def default_conntrack_max(memory_bytes: int) -> int:
     """Return the kernel's default conntrack limit (see nf_conntrack_init_start)."""
     if memory_bytes > 4 << 30:
-        return TRACKED_MAX
+        return CONNTRACK_MAX
     return 1 << 16 if memory_bytes > 1 << 30 else max(memory_bytes >> 17, 1024)
 
 
-def ground(
+def build_host_config(
     settings: Settings,
     config: Config,
     host_space: str,
@@ -163,5 +163,5 @@ def ground(
         nat=settings.nat,
         name_servers=(settings.name_servers or name_servers()) if settings.nat else (),
         closed=closed_ports,
-        tracked_max=tracked_max(),
+        tracked_max=conntrack_max(),
     )

@@ -12,15 +12,15 @@ import msgspec
 
 from core.real import write_durably
 from networkd.contract import HostState, RetainedPort
-from networkd.plan.retained_ports import local_part, strange, with_retained
+from networkd.plan.retained_ports import local_part, unlisted_ports, with_retained
 
 log = logging.getLogger("ringstack.network")
 
 FILE = "network-has.json"
-NOTHING = HostState("", "")
+EMPTY_STATE = HostState("", "")
 
 
-class Memory:
+class StateFile:
     """The agent's state file.
 
     If the file is missing or cannot be written, the host follows the desired state alone.
@@ -29,18 +29,18 @@ class Memory:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._raw = path.read_bytes() if path.exists() else b""
-        self._has = NOTHING
+        self._has = EMPTY_STATE
         # Retained ports that the last desired state did not mention.
         self.kept: dict[str, RetainedPort] = {}
         try:
-            self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else NOTHING
+            self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else EMPTY_STATE
         except msgspec.MsgspecError as error:
             log.error("%s cannot be read: %s", path, error)
 
     def complete(self, state: HostState) -> HostState:
         """Return the desired state plus local resources that were not explicitly removed."""
         completed = with_retained(state, self._has)
-        self.kept, before = strange(completed, state), self.kept
+        self.kept, before = unlisted_ports(completed, state), self.kept
         if self.kept.keys() - before.keys():
             unknown = ", ".join(sorted(completed.own - state.own))
             log.warning("the desired state does not include %s: leaving them unchanged", unknown)

@@ -11,7 +11,7 @@ TUNSETIFF, TUNSETPERSIST = 0x400454CA, 0x400454CB
 IFF_TAP, IFF_NO_PI, IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
 
 
-def opened(name: str, flags: int = IFF_TAP | IFF_NO_PI) -> int:
+def open_tap(name: str, flags: int = IFF_TAP | IFF_NO_PI) -> int:
     """Open a tap in the calling thread's namespace and return its file descriptor.
 
     The caller must close the descriptor.
@@ -34,7 +34,7 @@ def create(name: str) -> None:
     Raises:
         OSError: The tap cannot be created.
     """
-    file = opened(name, IFF_TAP | IFF_NO_PI | IFF_VNET_HDR)
+    file = open_tap(name, IFF_TAP | IFF_NO_PI | IFF_VNET_HDR)
     try:
         fcntl.ioctl(file, TUNSETPERSIST, 1)
     finally:

@@ -17,7 +17,7 @@ import struct
 from collections.abc import Callable, Iterator
 
 from core.env import Env
-from networkd.agent.netns import within
+from networkd.agent.netns import call_in_namespace
 
 HEAD = struct.Struct("=IHHII")  # Length, type, flags, sequence and port (netlink(7)).
 ATTRIBUTE = struct.Struct("=HH")
@@ -118,7 +118,9 @@ class Watch:
         """Start listening if the namespace exists and no socket is open yet."""
         if self._socket is None:
             with contextlib.suppress(OSError):
-                self._socket = await self._env.offload(lambda: within(self._space, _socket))
+                self._socket = await self._env.offload(
+                    lambda: call_in_namespace(self._space, _socket)
+                )
                 asyncio.get_running_loop().add_reader(self._socket.fileno(), self._read)
 
     def _read(self) -> None:

@@ -21,9 +21,9 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.converters import SHOWN_ONLY, Attribute, Convert, address_or_cidr, array, cidr
+from networkd.converters import READ_ONLY, Attribute, Convert, address_or_cidr, array, cidr
 from networkd.db import security_groups
-from networkd.fault import NetworkFault, bad, in_use, malformed
+from networkd.fault import NetworkFault, bad_request, in_use, malformed
 from networkd.hostsync.invalidation import changing
 from networkd.tables import security_group
 
@@ -53,7 +53,7 @@ class AddressGroups(Resource):
         **NAMED,
         **TAGGED,
         "addresses": Attribute(ADDRESSES, [], put=False),
-        "shared": SHOWN_ONLY,
+        "shared": READ_ONLY,
     }
 
     def routes(self) -> list[Route]:
@@ -102,7 +102,7 @@ class AddressGroups(Resource):
             raise malformed("The body must be an address group with its addresses.")
         addresses: list[str] = convert(item["addresses"], "addresses")
         if not addresses:
-            raise bad("No addresses were specified.")
+            raise bad_request("No addresses were specified.")
         return addresses
 
     async def _change(
@@ -110,7 +110,7 @@ class AddressGroups(Resource):
     ) -> dict[str, Any]:
         check_revision(call, row)
         if len(addresses) > ADDRESSES_MAX:
-            raise bad(f"An address group can have at most {ADDRESSES_MAX} addresses.")
+            raise bad_request(f"An address group can have at most {ADDRESSES_MAX} addresses.")
         await rows.update(db, self.table, row["id"], {"addresses": addresses})
         await touch(db, self.service, self.table, row["id"])
         return {"address_group": await self.answer(db, call, row["id"])}
@@ -127,7 +127,7 @@ class AddressGroups(Resource):
             self.permit(call, "add_addresses", target_of(view))
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
-                raise bad(
+                raise bad_request(
                     f"Addresses {', '.join(duplicates)} already exist in the address group "
                     f"{row['id']}.",
                     "AddressesAlreadyExist",

@@ -14,16 +14,16 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.api.listing import View, page, parse_list_query
-from networkd.api.resource import Resource, listed
+from networkd.api.resource import Resource, list_response
 from networkd.converters import boolean, text, uuid
 from networkd.db import networks, ports, routers
-from networkd.fault import NetworkFault, absent, bad, in_use, malformed
+from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
 from networkd.hostsync import agent_scheduler, hosts
 from networkd.hostsync.agent_scheduler import DHCP_AGENT, L2_AGENT, L3_AGENT, METADATA_AGENT
 from networkd.hostsync.invalidation import changing
 from networkd.service import ZONE, Service
 from networkd.tables import host, port
-from networkd.times import spaced
+from networkd.times import format_agent_time
 
 BINARY = {
     L2_AGENT: "neutron-linuxbridge-agent",
@@ -72,9 +72,9 @@ def view_of(row: Row) -> View:
         "alive": row["_alive"],
         "availability_zone": ZONE if zoned else None,
         "description": row["description"],
-        "created_at": spaced(row["created_us"]),
-        "started_at": spaced(reported["started_us"]),
-        "heartbeat_timestamp": spaced(reported["heartbeat_us"]),
+        "created_at": format_agent_time(row["created_us"]),
+        "started_at": format_agent_time(reported["started_us"]),
+        "heartbeat_timestamp": format_agent_time(reported["heartbeat_us"]),
         "resources_synced": True,
         "configurations": settings,
     }
@@ -134,12 +134,12 @@ class Agents:
         name = call.variables["id"]
         if not call.is_allowed("get_agent"):
             call.absence_is_open = True
-            raise absent("Agent", name)
+            raise resource_not_found("Agent", name)
         call.allow()
         for row in await hosts.agents(db, self._service):
             if row["id"] == name and kind in {"", row["kind"]}:
                 return row
-        raise absent("Agent", name)
+        raise resource_not_found("Agent", name)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List agents. The list is empty if the caller may not see agents."""
@@ -150,7 +150,7 @@ class Agents:
                 await hosts.agents(db, self._service) if call.is_allowed("get_agent") else []
             )
         views = [view_of(row) for row in agent_rows]
-        return listed(call, "agents", page(views, query))
+        return list_response(call, "agents", page(views, query))
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one agent."""
@@ -288,7 +288,7 @@ class Agents:
                     f"The network {name} has been already hosted by the DHCP Agent {agent['id']}.",
                 )
             await rows.insert(
-                db, agent_scheduler.GIVEN, {"network_id": name, "host": agent["host"]}
+                db, agent_scheduler.DHCP_ASSIGNMENTS, {"network_id": name, "host": agent["host"]}
             )
             await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
@@ -305,8 +305,10 @@ class Agents:
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
             if agent["host"] in await agent_scheduler.hosts_with_guests(db, name):
-                raise bad("The agent cannot be removed: its host serves guests on this network.")
-            table = agent_scheduler.GIVEN
+                raise bad_request(
+                    "The agent cannot be removed: its host serves guests on this network."
+                )
+            table = agent_scheduler.DHCP_ASSIGNMENTS
             key = (table.c.network_id == name, table.c.host == agent["host"])
             if not await rows.delete(db, table, *key):
                 raise in_use(

@@ -24,8 +24,8 @@ from networkd.api.resource import (
 from networkd.api.subnets import visible_network
 from networkd.contract import Forwarding
 from networkd.converters import (
+    READ_ONLY,
     REQUIRED,
-    SHOWN_ONLY,
     UNSET,
     Attribute,
     address,
@@ -34,14 +34,14 @@ from networkd.converters import (
     dns_name,
     empty_or,
     integer,
+    invalid_value,
     optional,
     text,
     uuid,
-    wrong,
 )
 from networkd.db import floating_ips, networks, ports
 from networkd.db.floating_ips import InternalTarget
-from networkd.fault import absent, bad, in_use
+from networkd.fault import bad_request, in_use, resource_not_found
 from networkd.hostsync import hosts
 from networkd.states import ERROR
 from networkd.tables import port, router
@@ -78,10 +78,10 @@ class FloatingIps(Resource):
         "fixed_ip_address": Attribute(optional(address)),
         "dns_name": Attribute(empty_or(dns_name), "", put=False),
         "dns_domain": Attribute(empty_or(dns_domain), "", put=False),
-        "router_id": SHOWN_ONLY,
-        "status": SHOWN_ONLY,
-        "port_details": SHOWN_ONLY,
-        "port_forwardings": SHOWN_ONLY,
+        "router_id": READ_ONLY,
+        "status": READ_ONLY,
+        "port_details": READ_ONLY,
+        "port_forwardings": READ_ONLY,
     }
 
     async def render_views(self, db: Connection, floating_rows: list[Row]) -> list[View]:
@@ -89,7 +89,7 @@ class FloatingIps(Resource):
         inner = [row["port_id"] for row in floating_rows if row["port_id"]]
         targets = {
             row["id"]: row
-            for part in ports.pieces(inner)
+            for part in ports.chunk_ids(inner)
             for row in await rows.fetch_all(
                 db, sa.select(port.port).where(port.port.c.id.in_(part))
             )
@@ -102,8 +102,8 @@ class FloatingIps(Resource):
         faults = await hosts.faults(db)
         troubled = {row["id"] for row in floating_rows if row["id"] in faults}
         forwarded: dict[str, list[View]] = {}
-        for part in ports.pieces(row["id"] for row in floating_rows):
-            for forwarding in await floating_ips.forwardings_of(db, *part):
+        for part in ports.chunk_ids(row["id"] for row in floating_rows):
+            for forwarding in await floating_ips.get_forwardings(db, *part):
                 forwarded.setdefault(forwarding["floatingip_id"], []).append(summary(forwarding))
                 if forwarding["id"] in faults:
                     troubled.add(forwarding["floatingip_id"])
@@ -155,8 +155,8 @@ class FloatingIps(Resource):
             if values[attribute] is not None
         }
         if ":" in fixed_ip.get("ip_address", ""):
-            raise bad("A floating IP must be an IPv4 address.")
-        external_port, allocated_address = await floating_ips.outside_port(
+            raise bad_request("A floating IP must be an IPv4 address.")
+        external_port, allocated_address = await floating_ips.create_external_port(
             db, self.service, name, fixed_ip
         )
         inside = await self._inside_of(db, context, {**values, "id": ""}, values)
@@ -172,7 +172,7 @@ class FloatingIps(Resource):
         changed(db, "floating_ip", row["id"])
         happened(db, "floating_ip", "create", row)
         await rows.update(db, ports.TABLE, external_port["id"], {"device_id": row["id"]})
-        await ports.tell(db, self.service, Event.AFTER_UPDATE, inside.port_id)
+        await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, inside.port_id)
         return str(row["id"])
 
     async def _inside_of(
@@ -181,7 +181,7 @@ class FloatingIps(Resource):
         port_id, text_ = values.get("port_id"), values.get("fixed_ip_address")
         if port_id is None:
             if text_ is not None:
-                raise bad("fixed_ip_address cannot be specified without a port_id")
+                raise bad_request("fixed_ip_address cannot be specified without a port_id")
             return InternalTarget()
         inner = await ports.get(db, port_id)
         is_owned = inner["project_id"] in {row["project_id"], context.identity.project_id}
@@ -190,13 +190,13 @@ class FloatingIps(Resource):
             if not context.is_allowed(
                 "get_port", of={**inner, "network:project_id": home["project_id"]}
             ):
-                raise absent("Port", port_id)
-            raise bad(
+                raise resource_not_found("Port", port_id)
+            raise bad_request(
                 f"Cannot process floating IP association with port {port_id}, since that is "
                 "owned by a different project"
             )
         network_id = row["floating_network_id"]
-        return await floating_ips.point(db, network_id, inner, text_, own=row["id"])
+        return await floating_ips.resolve_target(db, network_id, inner, text_, own=row["id"])
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
         """Update a floating IP. A null `port_id` disassociates it from its port."""
@@ -205,7 +205,7 @@ class FloatingIps(Resource):
             changes = {"port_id": None}
         if "port_id" in changes or "fixed_ip_address" in changes:
             association = {"port_id": row["port_id"], **changes}
-            forwards = await floating_ips.forwardings_of(db, row["id"])
+            forwards = await floating_ips.get_forwardings(db, row["id"])
             if association["port_id"] and forwards:
                 raise in_use(
                     "FipAssociated",
@@ -223,18 +223,18 @@ class FloatingIps(Resource):
             await ports.change_floating(db, columns, self.table.c.id == row["id"])
         if columns.get("port_id", row["port_id"]) != row["port_id"]:
             concerned = (row["port_id"], columns["port_id"])
-            await ports.tell(db, self.service, Event.AFTER_UPDATE, *concerned)
+            await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, *concerned)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a floating IP and its external port, unless it has port forwardings."""
         del context
-        if await floating_ips.forwardings_of(db, row["id"]):
+        if await floating_ips.get_forwardings(db, row["id"]):
             raise in_use(
                 "FipInUseByPortForwarding",
                 f"Floating IP {row['id']} in use by Port Forwarding resources.",
             )
         await floating_ips.remove(db, row)
-        await ports.tell(db, self.service, Event.AFTER_UPDATE, row["port_id"])
+        await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, row["port_id"])
 
 
 # Port forwarding.
@@ -245,13 +245,13 @@ def port_range(value: Any, name: str) -> str:
     low, _, high = str(value).partition(":")
     for bound in (low, high or low):
         if not re.fullmatch(r"[0-9]{1,9}", bound) or not 1 <= int(bound) <= 65_535:
-            raise wrong(name, value, "is not a port or a range of ports")
+            raise invalid_value(name, value, "is not a port or a range of ports")
     if high and int(low) > int(high):
-        raise wrong(name, value, "is not a range of ports")
+        raise invalid_value(name, value, "is not a range of ports")
     return f"{int(low)}:{int(high or low)}"
 
 
-def brief(row: Row) -> View:
+def forwarding_view(row: Row) -> View:
     """Return the API representation of a port forwarding."""
     view: View = {
         "id": row["id"],
@@ -271,7 +271,7 @@ def brief(row: Row) -> View:
 
 def summary(row: Row) -> View:
     """Return the short form of a port forwarding that its floating IP's view embeds."""
-    view = brief(row)
+    view = forwarding_view(row)
     names = ["protocol", "internal_ip_address", "internal_port", "external_port"]
     if "external_port" not in view or "internal_port" not in view:
         names += ["internal_port_range", "external_port_range"]
@@ -288,7 +288,7 @@ class Forwardings(Resource):
     rule = "floatingip_port_forwarding"
     table = router.forwarding
     attributes: ClassVar = {
-        "id": SHOWN_ONLY,
+        "id": READ_ONLY,
         "description": Attribute(text(255), ""),
         "protocol": Attribute(choice("tcp", "udp"), REQUIRED),
         "internal_port_id": Attribute(uuid, REQUIRED),
@@ -312,7 +312,7 @@ class Forwardings(Resource):
                 owners[name] = await rows.by_id(db, router.floatingip, name) or {}
         return [
             {
-                **brief(row),
+                **forwarding_view(row),
                 "_target": {
                     "ext_parent:project_id": owners[row["floatingip_id"]]["project_id"],
                     "project_id": owners[row["floatingip_id"]]["project_id"],
@@ -325,7 +325,7 @@ class Forwardings(Resource):
         name = context.variables["floatingip_id"]
         row = await rows.by_id(db, router.floatingip, name)
         if row is None or not context.is_allowed("get_floatingip", of=row):
-            raise absent("Floating IP", name)
+            raise resource_not_found("Floating IP", name)
         return row
 
     async def surroundings(
@@ -345,7 +345,7 @@ class Forwardings(Resource):
                 f"Floating IP {parent['id']} is associated with port {parent['port_id']}, so "
                 "it cannot forward ports.",
             )
-        row = {**self.new_row(values), "floatingip_id": parent["id"], **spans(values)}
+        row = {**self.new_row(values), "floatingip_id": parent["id"], **port_bounds(values)}
         await self._settle(db, context, parent, row)
         await rows.insert(db, self.table, row)
         return str(row["id"])
@@ -360,8 +360,8 @@ class Forwardings(Resource):
         inner = await ports.get(db, row["internal_port_id"])
         is_owned = inner["project_id"] in {parent["project_id"], context.identity.project_id}
         if not is_owned and not context.is_allowed("context_is_admin"):
-            raise absent("Port", inner["id"])
-        port_addresses = (await ports.addresses_of(db, [inner["id"]])).get(inner["id"], [])
+            raise resource_not_found("Port", inner["id"])
+        port_addresses = (await ports.get_addresses(db, [inner["id"]])).get(inner["id"], [])
         requested_address = row.get("internal_ip_address")
         four = [
             candidate
@@ -369,7 +369,7 @@ class Forwardings(Resource):
             if ":" not in candidate.address and requested_address in {None, candidate.address}
         ]
         if not four:
-            raise bad(
+            raise bad_request(
                 f"Port {inner['id']} does not have the IPv4 address "
                 f"{requested_address or 'needed'}."
             )
@@ -377,19 +377,23 @@ class Forwardings(Resource):
         outside = parent["floating_network_id"]
         router_id = await floating_ips.router_between(db, outside, inner["id"], four[0])
         await self._check_unpointed(db, inner["id"], four[0].address)
-        others = await floating_ips.forwardings_of(db, parent["id"])
+        others = await floating_ips.get_forwardings(db, parent["id"])
         if (
-            shifted(row)
-            + sum(shifted(forwarding) for forwarding in others if forwarding["id"] != row["id"])
+            count_shifted_ports(row)
+            + sum(
+                count_shifted_ports(forwarding)
+                for forwarding in others
+                if forwarding["id"] != row["id"]
+            )
             > SHIFTED_MAX
         ):
-            raise bad(
+            raise bad_request(
                 f"At most {SHIFTED_MAX} ports of a floating IP can be forwarded in ranges "
                 "with different internal port numbers."
             )
         alone = all(forwarding["id"] == row["id"] for forwarding in others)
         if not alone and parent["router_id"] not in {None, router_id}:
-            raise bad("All port forwardings of a floating IP must use the same router.")
+            raise bad_request("All port forwardings of a floating IP must use the same router.")
         for other in others:
             if other["id"] == row["id"] or other["protocol"] != row["protocol"]:
                 continue
@@ -397,14 +401,14 @@ class Forwardings(Resource):
                 other["external_first"] <= row["external_last"]
                 and row["external_first"] <= other["external_last"]
             ):
-                raise bad(
+                raise bad_request(
                     f"Port forwarding {other['id']} already uses some of these external ports."
                 )
             if other["internal_ip_address"] == four[0].address and (
                 other["internal_first"] <= row["internal_last"]
                 and row["internal_first"] <= other["internal_last"]
             ):
-                raise bad(
+                raise bad_request(
                     f"Port forwarding {other['id']} already uses some of these internal ports."
                 )
         await ports.change_floating(
@@ -431,7 +435,7 @@ class Forwardings(Resource):
         if "internal_port_id" in changes and "internal_ip_address" not in changes:
             after["internal_ip_address"] = None
         if any("_port" in name and name != "internal_port_id" for name in changes):
-            current = brief(row)
+            current = forwarding_view(row)
             sides = {
                 f"{side}_port_range": current[f"{side}_port_range"]
                 for side in ("internal", "external")
@@ -439,7 +443,7 @@ class Forwardings(Resource):
             for side in ("internal", "external"):
                 if changes.get(f"{side}_port") is not None:
                     sides.pop(f"{side}_port_range")
-            after |= spans({**sides, **changes})
+            after |= port_bounds({**sides, **changes})
         await self._settle(db, context, parent, after)
         await rows.update(db, self.table, row["id"], after)
 
@@ -447,12 +451,12 @@ class Forwardings(Resource):
         """Delete a port forwarding. Deleting the last one clears the floating IP's router."""
         await super().delete(db, context, row)
         name = row["floatingip_id"]
-        if not await floating_ips.forwardings_of(db, name):
+        if not await floating_ips.get_forwardings(db, name):
             await ports.change_floating(db, {"router_id": None}, floating_ips.TABLE.c.id == name)
         await touch(db, self.service, router.floatingip, name)
 
 
-def shifted(row: Row) -> int:
+def count_shifted_ports(row: Row) -> int:
     """Return how many ports of a range are each mapped to a different port number.
 
     A router has to look these up individually.
@@ -462,15 +466,15 @@ def shifted(row: Row) -> int:
     return int(row["external_last"] - row["external_first"] + 1)
 
 
-def spans(values: Row) -> dict[str, int]:
+def port_bounds(values: Row) -> dict[str, int]:
     """Return the first and last internal and external ports, or raise a 400 fault."""
     bounds: dict[str, int] = {}
     for side in ("internal", "external"):
         single, range_text = values.get(f"{side}_port"), values.get(f"{side}_port_range")
         if single is not None and range_text is not None and range_text != f"{single}:{single}":
-            raise bad(f"Only one of {side}_port and {side}_port_range may be given.")
+            raise bad_request(f"Only one of {side}_port and {side}_port_range may be given.")
         if single is None and range_text is None:
-            raise bad(f"{side}_port or {side}_port_range must be given.")
+            raise bad_request(f"{side}_port or {side}_port_range must be given.")
         low, _, high = (range_text or f"{single}:{single}").partition(":")
         bounds |= {f"{side}_first": int(low), f"{side}_last": int(high)}
     outer = bounds["external_first"], bounds["external_last"]
@@ -478,5 +482,5 @@ def spans(values: Row) -> dict[str, int]:
     try:
         Forwarding("", "", "", outer, "", inner_ports).check()
     except ValueError as error:
-        raise bad(f"Invalid port forwarding: {error}.") from None
+        raise bad_request(f"Invalid port forwarding: {error}.") from None
     return bounds

@@ -16,16 +16,16 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import forbidden
 from core.api.route import Route
 from networkd.contract import HostReport, HostState
-from networkd.fault import absent, bad, malformed
+from networkd.fault import bad_request, malformed, resource_not_found
 from networkd.hostsync import hosts, sent_state
 from networkd.service import Service
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
 WAIT_S_MAX = 60.0
-AGAIN_S = 2.0
+RECHECK_S = 2.0
 # Rebuild the state this often even without changes, to catch writes that bypassed the services.
-LOOK_EVERY_S = 300.0
-LOOKS_AT_ONCE = 2
+REBUILD_EVERY_S = 300.0
+CONCURRENT_REBUILDS = 2
 
 
 class CachedSnapshot(NamedTuple):
@@ -43,7 +43,7 @@ class Hosts:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._seen: dict[str, CachedSnapshot] = {}
-        self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
+        self._looking = asyncio.Semaphore(CONCURRENT_REBUILDS)
         self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # By host.
 
     def routes(self) -> list[Route]:
@@ -57,7 +57,7 @@ class Hosts:
         call.allow()
         name = call.variables["host"]
         if not NAME.fullmatch(name):
-            raise bad("Invalid value for the name of the host.")
+            raise bad_request("Invalid value for the name of the host.")
         if not call.identity.speaks_for(name):
             raise forbidden("A host can only act on its own behalf.")
         return name
@@ -73,7 +73,7 @@ class Hosts:
         try:
             left_s = min(max(float(call.query.get("wait_s") or 0), 0.0), WAIT_S_MAX)
         except ValueError:
-            raise bad("wait_s must be a number of seconds.") from None
+            raise bad_request("wait_s must be a number of seconds.") from None
         changes, loop = self._service.changes, asyncio.get_running_loop()
         # If several processes may share the database, each must poll to notice the others' changes.
         alone = self._service.database.sqlite
@@ -85,7 +85,7 @@ class Hosts:
                     return ApiResponse(msgspec.json.encode(desired))
             if left_s <= 0:
                 return ApiResponse(msgspec.json.encode(HostState(known_version or "", name)))
-            await changes.feed.wait(left_s if alone else min(left_s, AGAIN_S), mark)
+            await changes.feed.wait(left_s if alone else min(left_s, RECHECK_S), mark)
             left_s -= loop.time() - began
 
     async def _is_current(self, name: str, version: str | None) -> bool:
@@ -106,15 +106,15 @@ class Hosts:
         """
         async with self._looking, self._service.database.read() as db:
             if not await hosts.has_reported(db, name):
-                raise absent("Host", name)
-            snapshot = await hosts.look(db, self._service, name)
+                raise resource_not_found("Host", name)
+            snapshot = await hosts.build_snapshot(db, self._service, name)
         # Do this before writing the rows. Otherwise a report on the previous version could treat
         # resources that the host is about to receive as deleted.
         self._service.told.remember(snapshot.state, snapshot.number)
         if not snapshot.state.own <= snapshot.held:
             async with self._service.database.write() as db:
-                await sent_state.remember(db, name, snapshot.state.own)
-        until_s = asyncio.get_running_loop().time() + LOOK_EVERY_S
+                await sent_state.record_sent(db, name, snapshot.state.own)
+        until_s = asyncio.get_running_loop().time() + REBUILD_EVERY_S
         self._seen[name] = CachedSnapshot(
             snapshot.state.version, snapshot.things, snapshot.number, until_s
         )
@@ -130,7 +130,7 @@ class Hosts:
         service = self._service
         async with self._hearing[name]:  # Process each host's reports in order.
             async with service.database.read() as db:
-                if not await hosts.is_news(db, service, name, host_report):
+                if not await hosts.must_store_report(db, service, name, host_report):
                     return
             async with service.database.write() as db:
                 if await hosts.record(db, service, name, host_report):

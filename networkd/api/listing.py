@@ -41,7 +41,7 @@ class Page(NamedTuple):
     more_before: bool
 
 
-def truth(text: str, name: str) -> bool:
+def parse_boolean(text: str, name: str) -> bool:
     """Parse a boolean query parameter, raising a 400 fault if it is invalid."""
     read = text.strip().lower()
     if read in TRUE or read in FALSE:
@@ -77,7 +77,7 @@ def parse_list_query(fields: Fields, attribute_names: Iterable[str]) -> ListQuer
         _sorts(fields, names),
         _limit(last.get("limit")),
         last.get("marker") or None,
-        truth(last.get("page_reverse") or "false", "page_reverse"),
+        parse_boolean(last.get("page_reverse") or "false", "page_reverse"),
     )
 
 
@@ -114,22 +114,22 @@ def matches_filters(view: View, query: ListQuery) -> bool:
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
         for name, values in query.filters.items()
-    ) and _tagged(frozenset(view.get("tags", ())), query.tags)
+    ) and _matches_tags(frozenset(view.get("tags", ())), query.tags)
 
 
 def _equal(value: Any, accepted: list[str], name: str) -> bool:
     if isinstance(value, bool):
-        return any(truth(text, name) == value for text in accepted)
+        return any(parse_boolean(text, name) == value for text in accepted)
     if value is None:
         return any(text in {"", "None"} for text in accepted)
     if name == "fixed_ips":
-        return _addressed(value, accepted)
+        return _matches_fixed_ips(value, accepted)
     if isinstance(value, list):
         return any(text in map(str, value) for text in accepted) or ("" in accepted and not value)
     return str(value) in accepted
 
 
-def _addressed(value: list[dict[str, str]], filters: list[str]) -> bool:
+def _matches_fixed_ips(value: list[dict[str, str]], filters: list[str]) -> bool:
     """Apply the `fixed_ips` filters `ip_address`, `subnet_id` and `ip_address_substr`.
 
     For each filter type, at least one address must match.
@@ -150,7 +150,7 @@ def _addressed(value: list[dict[str, str]], filters: list[str]) -> bool:
     return True
 
 
-def _tagged(tags: frozenset[str], tag_filters: Mapping[str, frozenset[str]]) -> bool:
+def _matches_tags(tags: frozenset[str], tag_filters: Mapping[str, frozenset[str]]) -> bool:
     return (
         tag_filters.get("tags", frozenset()) <= tags
         and ("tags-any" not in tag_filters or bool(tag_filters["tags-any"] & tags))
@@ -203,7 +203,7 @@ def page(views: Iterable[View], query: ListQuery) -> Page:
     )
 
 
-def chosen(view: View, fields: frozenset[str]) -> View:
+def select_fields(view: View, fields: frozenset[str]) -> View:
     """Return the requested fields of a view, never those that start with `_`."""
     return {
         name: value

@@ -14,21 +14,21 @@ from core.sql.rows import Row
 from networkd.api.listing import View
 from networkd.api.resource import NAMED, STANDARD, TAGGED, Conditions, Resource, standard_view
 from networkd.converters import (
-    SHOWN_ONLY,
+    READ_ONLY,
     Attribute,
     array,
     boolean,
     choice,
     dns_domain,
     integer,
-    nothing_but,
+    only_value,
     optional,
     plain,
 )
 from networkd.db import floating_ips, networks, ports, security_groups, subnets
 from networkd.db.networks import FLAT, LOCAL, VXLAN
 from networkd.db.subnets import MTU_MIN
-from networkd.fault import bad, in_use, invalid
+from networkd.fault import bad_request, in_use, invalid
 from networkd.hostsync import hosts
 from networkd.service import UNDERLAY_MTU, VXLAN_NUMBERS, VXLAN_OVERHEAD, ZONE
 from networkd.states import ACTIVE, ERROR
@@ -67,13 +67,13 @@ class Networks(Resource):
         "mtu": Attribute(integer(0, 65_535)),
         "dns_domain": Attribute(dns_domain, ""),
         "availability_zone_hints": Attribute(ZONES, [], put=False),
-        "availability_zones": SHOWN_ONLY,
-        "status": SHOWN_ONLY,
-        "subnets": SHOWN_ONLY,
+        "availability_zones": READ_ONLY,
+        "status": READ_ONLY,
+        "subnets": READ_ONLY,
         TYPE: Attribute(optional(choice(VXLAN, FLAT, LOCAL))),
         PHYSICAL: Attribute(optional(plain(64))),
         NUMBER: Attribute(optional(integer(1, VXLAN_NUMBERS[1]))),
-        "vlan_transparent": Attribute(optional(nothing_but(False)), put=False),
+        "vlan_transparent": Attribute(optional(only_value(False)), put=False),
     }
 
     def visibility_conditions(self, context: RequestContext) -> Conditions:
@@ -86,11 +86,11 @@ class Networks(Resource):
         table = network.subnet
         columns = sa.select(table.c.network_id, table.c.id).order_by(table.c.created_us, table.c.id)
         subnets: dict[str, list[str]] = {}
-        for part in ports.pieces(row["id"] for row in network_rows):
+        for part in ports.chunk_ids(row["id"] for row in network_rows):
             statement = columns.where(table.c.network_id.in_(part))
             for network_id, subnet_id in (await db.execute(statement)).all():
                 subnets.setdefault(network_id, []).append(subnet_id)
-        carried, faults = await networks.carried(db), await hosts.faults(db)
+        carried, faults = await networks.get_physical_mtus(db), await hosts.faults(db)
         return [
             {
                 **self._view(row, subnets.get(row["id"], [])),
@@ -136,7 +136,10 @@ class Networks(Resource):
             for item in items
         ):
             return await super().create_all(db, context, items)
-        numbers, carried = await networks.free_numbers(db, len(items)), await networks.carried(db)
+        numbers, carried = (
+            await networks.free_numbers(db, len(items)),
+            await networks.get_physical_mtus(db),
+        )
         new_rows = [
             self._new_network(item, {"kind": VXLAN, "physical": "", "number": number}, carried)
             for item, number in zip(items, numbers, strict=True)
@@ -152,7 +155,7 @@ class Networks(Resource):
         segment = await self._segment(db, values)
         if values["is_default"]:
             await self._only_default(db, values, "")
-        row = self._new_network(values, segment, await networks.carried(db))
+        row = self._new_network(values, segment, await networks.get_physical_mtus(db))
         await rows.insert(db, self.table, row)
         if values["project_id"]:
             await security_groups.ensure_default(db, self.service, values["project_id"])
@@ -190,7 +193,7 @@ class Networks(Resource):
     async def _only_default(self, db: Connection, values: Row, network_id: str) -> None:
         """Check that a network can become the only default external network."""
         if not values.get("router:external", True):
-            raise bad("The default network must be an external one.")
+            raise bad_request("The default network must be an external one.")
         others = self.table.c.id != network_id
         if await rows.count(db, self.table, self.table.c.is_default, others):
             raise in_use(
@@ -210,7 +213,7 @@ class Networks(Resource):
             if name in changes and changes[name] != (row[column] or None):
                 raise invalid("Plugin does not support updating provider attributes.")
         if "mtu" in changes:
-            columns["mtu"] = chosen_mtu(changes["mtu"], row, await networks.carried(db))
+            columns["mtu"] = chosen_mtu(changes["mtu"], row, await networks.get_physical_mtus(db))
             await self._check_mtu_of_subnets(db, row, columns["mtu"])
         if changes.get("is_default"):
             after = {**changes, "router:external": changes.get("router:external", row["external"])}
@@ -224,7 +227,7 @@ class Networks(Resource):
         await rows.update(db, self.table, row["id"], columns)
 
     async def _check_mtu_of_subnets(self, db: Connection, row: Row, mtu: int) -> None:
-        for version in {subnet["ip_version"] for subnet in await ports.subnets_of(db, row["id"])}:
+        for version in {subnet["ip_version"] for subnet in await ports.get_subnets(db, row["id"])}:
             subnets.check_mtu(mtu, version)
 
     async def _check_unshared(self, db: Connection, row: Row) -> None:

@@ -16,7 +16,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.api.listing import View, page, parse_list_query
-from networkd.api.resource import listed
+from networkd.api.resource import list_response
 from networkd.db import networks, ports
 from networkd.ipam.addresses import number
 from networkd.service import ZONE, Service
@@ -54,14 +54,14 @@ class Overview:
             {"name": ZONE, "resource": resource, "state": "available"}
             for resource in ("network", "router")
         ]
-        return listed(call, "availability_zones", page(views, query))
+        return list_response(call, "availability_zones", page(views, query))
 
     async def providers(self, call: ApiRequest) -> dict[str, Any]:
         """List the single service provider, which implements routers."""
         call.allow()
         query = parse_list_query(call.query.fields, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
-        return listed(call, "service_providers", page([dict(view) for view in views], query))
+        return list_response(call, "service_providers", page([dict(view) for view in views], query))
 
     async def availabilities(self, call: ApiRequest) -> dict[str, Any]:
         """List the IP availability of all networks, or nothing if the caller lacks access."""
@@ -73,7 +73,7 @@ class Overview:
             allowed = call.is_allowed("get_network_ip_availability")
             network_rows = await rows.filter_by(db, networks.TABLE) if allowed else []
             views = [await self._view(db, row, versions) for row in network_rows]
-        return listed(call, "network_ip_availabilities", page(views, query))
+        return list_response(call, "network_ip_availabilities", page(views, query))
 
     async def availability(self, call: ApiRequest) -> dict[str, Any]:
         """Return the IP availability of one network."""
@@ -85,7 +85,7 @@ class Overview:
     async def _view(self, db: Connection, row: Row, versions: set[str]) -> View:
         subnets = [
             subnet
-            for subnet in await ports.subnets_of(db, row["id"])
+            for subnet in await ports.get_subnets(db, row["id"])
             if not versions or str(subnet["ip_version"]) in versions
         ]
         addresses = ports.ADDRESSES

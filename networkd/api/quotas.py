@@ -13,7 +13,7 @@ from core.sql.database import Connection
 from networkd.api.resource import PROJECT
 from networkd.converters import boolean, integer
 from networkd.db import quotas
-from networkd.fault import NetworkFault, bad, malformed
+from networkd.fault import NetworkFault, bad_request, malformed
 from networkd.service import Service
 
 LIMIT = integer(-1)
@@ -48,7 +48,7 @@ class Quotas:
         if name in {"tenant", "project"}:
             name = call.identity.project_id
         if not PROJECT.fullmatch(name):
-            raise bad("Invalid project ID.")
+            raise bad_request("Invalid project ID.")
         if reads and name == call.identity.project_id:
             call.allowed = True
         else:
@@ -64,7 +64,7 @@ class Quotas:
                 statement = statement.where(quotas.LIMITS.c.project_id == call.identity.project_id)
             names = sorted(str(name) for name in (await db.execute(statement)).scalars())
             views = [
-                {"project_id": name, "tenant_id": name, **await quotas.limits_of(db, name)}
+                {"project_id": name, "tenant_id": name, **await quotas.get_limits(db, name)}
                 for name in names
             ]
         return {"quotas": views}
@@ -77,7 +77,7 @@ class Quotas:
             return {"tenant": {"tenant_id": caller_project, "project_id": caller_project}}
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
-            return {"quota": await quotas.limits_of(db, name)}
+            return {"quota": await quotas.get_limits(db, name)}
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
         """Return the default quotas."""
@@ -91,7 +91,7 @@ class Quotas:
         """
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
-            limits, used = await quotas.limits_of(db, name), await quotas.used_by(db, name)
+            limits, used = await quotas.get_limits(db, name), await quotas.get_usage(db, name)
         return {
             "quota": {
                 resource: {"limit": limit, "used": used[resource], "reserved": 0}
@@ -122,13 +122,13 @@ class Quotas:
                 await rows.delete(db, quotas.LIMITS, *key)
                 row = {"project_id": name, "resource": resource, "hard_limit": limit}
                 await rows.insert(db, quotas.LIMITS, row)
-            return {"quota": await quotas.limits_of(db, name)}
+            return {"quota": await quotas.get_limits(db, name)}
 
     async def _check(self, db: Connection, name: str, limits: dict[str, int]) -> None:
-        used = await quotas.used_by(db, name)
+        used = await quotas.get_usage(db, name)
         for resource, limit in limits.items():
             if 0 <= limit < used[resource]:
-                raise bad(
+                raise bad_request(
                     f"Quota limit {limit} for {resource} must be greater than or equal to "
                     f"already used {used[resource]}.",
                     "InvalidQuotaValue",

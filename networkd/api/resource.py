@@ -23,29 +23,29 @@ from core.cooperative_yield import in_turns
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.api.listing import Page, View, chosen, page, parse_list_query, truth
-from networkd.converters import SHOWN_ONLY, Attribute, array, decoded, plain, text
+from networkd.api.listing import Page, View, page, parse_boolean, parse_list_query, select_fields
+from networkd.converters import READ_ONLY, Attribute, array, decode_attributes, plain, text
 from networkd.db import quotas
-from networkd.fault import NetworkFault, absent, bad, malformed
-from networkd.hostsync.invalidation import changing, tell
+from networkd.fault import NetworkFault, bad_request, malformed, resource_not_found
+from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.service import Service
-from networkd.times import instant
+from networkd.times import format_time
 
 Conditions = Sequence[sa.ColumnElement[bool]]
 
-UNTOLD = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
+NOT_SENT_TO_HOSTS = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
 BULK_MAX = 500
-SEEN_AT_ONCE = 200  # Rows that a list processes before yielding to the event loop.
+LIST_BATCH_SIZE = 200  # Rows that a list processes before yielding to the event loop.
 TAG, TAGS_MAX = plain(255), 50
 MATCH = re.compile(r"revision_number=(\d{1,18})")
 PROJECT = re.compile(r"[A-Za-z0-9_-]{0,64}")
 STANDARD: Mapping[str, Attribute] = {
-    "id": SHOWN_ONLY,
-    "project_id": SHOWN_ONLY,
-    "tenant_id": SHOWN_ONLY,
-    "created_at": SHOWN_ONLY,
-    "updated_at": SHOWN_ONLY,
-    "revision_number": SHOWN_ONLY,
+    "id": READ_ONLY,
+    "project_id": READ_ONLY,
+    "tenant_id": READ_ONLY,
+    "created_at": READ_ONLY,
+    "updated_at": READ_ONLY,
+    "revision_number": READ_ONLY,
     "description": Attribute(text(255), ""),
 }
 NAMED: Mapping[str, Attribute] = {"name": Attribute(text(255), "")}
@@ -66,8 +66,8 @@ def standard_view(row: Row) -> View:
         "project_id": row["project_id"],
         "tenant_id": row["project_id"],
         "description": row["description"],
-        "created_at": instant(row["created_us"]),
-        "updated_at": instant(row["updated_us"]),
+        "created_at": format_time(row["created_us"]),
+        "updated_at": format_time(row["updated_us"]),
         "revision_number": row["revision_number"],
     }
 
@@ -275,7 +275,7 @@ class Resource:
             view = (await self.render_views(db, [row]))[0]
             if self._visible(context, view, {}) is not None:
                 return row, view
-        raise absent(self.what, name)
+        raise resource_not_found(self.what, name)
 
     async def answer(self, db: Connection, context: RequestContext, name: str) -> View:
         """Return the caller's view of a row, for the response to a change."""
@@ -289,7 +289,8 @@ class Resource:
         views = await self.render_views(db, [rows_by_id[name] for name in names])
         decisions: dict[Any, bool] = {}
         return [
-            chosen(self._visible(context, view, decisions) or view, frozenset()) for view in views
+            select_fields(self._visible(context, view, decisions) or view, frozenset())
+            for view in views
         ]
 
     # Operations.
@@ -308,7 +309,7 @@ class Resource:
             if column in {"id", "project_id", *self.pushed}:
                 conditions.append(self.table.c[column].in_(values))
             elif name in self.flags:
-                booleans = [truth(value, name) for value in values]
+                booleans = [parse_boolean(value, name) for value in values]
                 conditions.append(self.table.c[self.flags[name]].in_(booleans))
         remembered: dict[Any, bool] = {}
         async with self.service.database.read() as db:
@@ -317,10 +318,10 @@ class Resource:
             )
         views = [
             view
-            async for full_view in in_turns(all_views, SEEN_AT_ONCE)
+            async for full_view in in_turns(all_views, LIST_BATCH_SIZE)
             if (view := self._visible(call, full_view, remembered)) is not None
         ]
-        return listed(call, self.plural, page(views, query))
+        return list_response(call, self.plural, page(views, query))
 
     def known(self) -> set[str]:
         """Return the attribute names that lists can filter and sort by."""
@@ -333,7 +334,7 @@ class Resource:
             _, view = await self.seen(db, call, call.variables["id"])
         call.allowed = True
         fields = frozenset(value for name, value in call.query.fields if name == "fields")
-        return {self.singular: chosen(self._visible(call, view, {}) or view, fields)}
+        return {self.singular: select_fields(self._visible(call, view, {}) or view, fields)}
 
     async def post(self, call: ApiRequest) -> dict[str, Any]:
         """Create one resource, or several in one transaction."""
@@ -344,11 +345,11 @@ class Resource:
         if not isinstance(items, list) or not items:
             raise malformed("Resources required")
         if len(items) > BULK_MAX:
-            raise bad(f"At most {BULK_MAX} resources can be created in one request.")
+            raise bad_request(f"At most {BULK_MAX} resources can be created in one request.")
         requests = [self._asked(call, item) for item in items]
         async with self.service.database.write() as db:
             names = await self.make(db, call, requests)
-            await tell(db, self.service, self.singular, *names)
+            await notify_hosts(db, self.service, self.singular, *names)
             created = await self.answers(db, call, names)
         return {self.plural: created} if many else {self.singular: created[0]}
 
@@ -368,7 +369,7 @@ class Resource:
             item = item[self.singular]  # Legacy format of bulk requests.
         body = dict(item)
         project_id = pop_owner_project(call, body)
-        values = decoded(self.attributes, body, new=True)
+        values = decode_attributes(self.attributes, body, new=True)
         values["project_id"] = project_id
         return values, list(body)
 
@@ -408,7 +409,7 @@ class Resource:
         item = self._inside(call)
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
-        changes = decoded(self.attributes, item, new=False)
+        changes = decode_attributes(self.attributes, item, new=False)
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
             call.absence_is_open = False
@@ -426,7 +427,7 @@ class Resource:
 
         An empty update also notifies, because it may have an effect.
         """
-        if changes and changes.keys() <= UNTOLD:
+        if changes and changes.keys() <= NOT_SENT_TO_HOSTS:
             return nullcontext()
         return changing(db, self.service, self.singular, name)
 
@@ -460,7 +461,7 @@ def pop_owner_project(context: RequestContext, body: dict[str, Any]) -> str:
             raise malformed("The token is not project-scoped: project_id must be specified.")
         return caller_project
     if len(specified) > 1 and specified[0] != specified[1]:
-        raise bad("'project_id' and 'tenant_id' do not match.", "HTTPBadRequest")
+        raise bad_request("'project_id' and 'tenant_id' do not match.", "HTTPBadRequest")
     project_id = specified[0]
     if not isinstance(project_id, str) or not PROJECT.fullmatch(project_id):
         raise malformed("Invalid input for project_id: not a valid project ID.")
@@ -481,7 +482,7 @@ def check_revision(call: ApiRequest, row: Row) -> None:
         return
     match = MATCH.fullmatch(condition.strip().strip('"'))
     if match is None:
-        raise bad("The If-Match header must be revision_number=NUMBER.")
+        raise bad_request("The If-Match header must be revision_number=NUMBER.")
     if int(match[1]) != row["revision_number"]:
         raise NetworkFault(
             412,
@@ -490,10 +491,10 @@ def check_revision(call: ApiRequest, row: Row) -> None:
         )
 
 
-def listed(call: ApiRequest, plural: str, result_page: Page) -> dict[str, Any]:
+def list_response(call: ApiRequest, plural: str, result_page: Page) -> dict[str, Any]:
     """Return the body of a list response, with pagination links if `limit` is set."""
     fields = frozenset(value for name, value in call.query.fields if name == "fields" and value)
-    body: dict[str, Any] = {plural: [chosen(view, fields) for view in result_page.views]}
+    body: dict[str, Any] = {plural: [select_fields(view, fields) for view in result_page.views]}
     if not call.query.get("limit"):
         return body
     url = call.base + call.route.path.format(**call.variables)

@@ -25,7 +25,7 @@ from networkd.api.resource import (
 )
 from networkd.api.subnets import visible_network
 from networkd.converters import (
-    SHOWN_ONLY,
+    READ_ONLY,
     UNSET,
     Attribute,
     Net,
@@ -33,26 +33,26 @@ from networkd.converters import (
     array,
     boolean,
     cidr,
-    nothing_but,
+    only_value,
     optional,
     record,
     uuid,
 )
 from networkd.db import networks, ports, routers, subnets
 from networkd.db.ports import INTERFACE
-from networkd.fault import NetworkFault, absent, bad, in_use, malformed
+from networkd.fault import NetworkFault, bad_request, in_use, malformed, resource_not_found
 from networkd.hostsync import agent_scheduler, hosts
 from networkd.hostsync.invalidation import changing
 from networkd.service import ZONE
 from networkd.states import ACTIVE, ERROR
 from networkd.tables import router
 
-OUTSIDE = record({"subnet_id": uuid, "ip_address": address})
+EXTERNAL_FIXED_IP = record({"subnet_id": uuid, "ip_address": address})
 INFO = record(
     {
         "network_id": optional(uuid),
         "enable_snat": boolean,
-        "external_fixed_ips": array(OUTSIDE, most=20, unique=False),
+        "external_fixed_ips": array(EXTERNAL_FIXED_IP, most=20, unique=False),
     }
 )
 ROUTE = record({"destination": cidr, "nexthop": address}, "destination", "nexthop")
@@ -77,11 +77,11 @@ class Routers(Resource):
         "external_gateway_info": Attribute(optional(INFO), UNSET),
         "routes": Attribute(ROUTES, [], post=False),
         "availability_zone_hints": Attribute(ZONES, [], put=False),
-        "availability_zones": SHOWN_ONLY,
-        "distributed": Attribute(optional(nothing_but(False)), False),
-        "ha": Attribute(optional(nothing_but(False)), False),
-        "flavor_id": Attribute(optional(nothing_but(None)), None, put=False),
-        "status": SHOWN_ONLY,
+        "availability_zones": READ_ONLY,
+        "distributed": Attribute(optional(only_value(False)), False),
+        "ha": Attribute(optional(only_value(False)), False),
+        "flavor_id": Attribute(optional(only_value(None)), None, put=False),
+        "status": READ_ONLY,
     }
 
     def routes(self) -> list[Route]:
@@ -103,7 +103,7 @@ class Routers(Resource):
     async def render_views(self, db: Connection, router_rows: list[Row]) -> list[View]:
         """Render routers with their gateway addresses and the status that hosts report."""
         gateways = [row["gateway_port_id"] for row in router_rows if row["gateway_port_id"]]
-        addresses = await ports.addresses_of(db, gateways)
+        addresses = await ports.get_addresses(db, gateways)
         faults = await hosts.faults(db)
         views = []
         for row in router_rows:
@@ -181,7 +181,7 @@ class Routers(Resource):
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a router, unless it still has interfaces."""
         del context
-        if await routers.legs(db, row["id"], INTERFACE):
+        if await routers.get_interfaces(db, row["id"], INTERFACE):
             raise in_use("RouterInUse", f"Router {row['id']} still has ports")
         await routers.clear_gateway(db, row)
         await rows.delete(db, self.table, self.table.c.id == row["id"])
@@ -203,7 +203,7 @@ class Routers(Resource):
             for name in ("subnet_id", "port_id")
         ]
         if ids == [None, None]:
-            raise bad("Either subnet_id or port_id must be specified")
+            raise bad_request("Either subnet_id or port_id must be specified")
         return ids[0], ids[1]
 
     async def _check_leave(
@@ -219,7 +219,7 @@ class Routers(Resource):
         if home["project_id"] != context.identity.project_id and not context.is_allowed(
             "context_is_admin"
         ):
-            raise bad(
+            raise bad_request(
                 f"Cannot add interface to router because {description} is not owned by "
                 "project making the request"
             )
@@ -229,14 +229,14 @@ class Routers(Resource):
         try:
             await visible_network(db, context, row["network_id"])
         except NetworkFault:
-            raise absent("Subnet", name) from None
+            raise resource_not_found("Subnet", name) from None
         return row
 
     async def add_interface(self, call: ApiRequest) -> dict[str, Any]:
         """Add a router interface by port, or by subnet using the subnet's gateway address."""
         subnet_id, port_id = self._named(call)
         if subnet_id and port_id:
-            raise bad("Cannot specify both subnet-id and port-id")
+            raise bad_request("Cannot specify both subnet-id and port-id")
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -253,7 +253,7 @@ class Routers(Resource):
                 if interface_port["project_id"] != row["project_id"] and not call.is_allowed(
                     "context_is_admin"
                 ):
-                    raise absent("Port", interface_port["id"])
+                    raise resource_not_found("Port", interface_port["id"])
                 network_id = interface_port["network_id"]
                 await self._check_leave(db, call, network_id, f"network {network_id}")
                 subnet_ids = await routers.add_port(db, self.service, row, interface_port)
@@ -273,13 +273,13 @@ class Routers(Resource):
             changing(db, self.service, self.singular, name),
         ):
             row = await self._for_action(db, call)
-            for leg in await routers.legs(db, row["id"], INTERFACE):
+            for leg in await routers.get_interfaces(db, row["id"], INTERFACE):
                 subnet_ids = [choice.subnet_id for choice in leg.addresses]
                 if port_id and leg.port["id"] != port_id:
                     continue
                 if subnet_id and subnet_id not in subnet_ids:
                     if port_id:
-                        raise bad(
+                        raise bad_request(
                             f"Subnet on port {port_id} does not match the requested subnet "
                             f"{subnet_id}.",
                             "SubnetMismatchForPort",

@@ -21,8 +21,8 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.converters import (
+    READ_ONLY,
     REQUIRED,
-    SHOWN_ONLY,
     Attribute,
     boolean,
     choice,
@@ -33,7 +33,7 @@ from networkd.converters import (
 )
 from networkd.db import quotas, security_groups
 from networkd.db.security_groups import DEFAULT
-from networkd.fault import absent, in_use
+from networkd.fault import in_use, resource_not_found
 from networkd.tables import port, security_group
 
 
@@ -53,7 +53,7 @@ def rule_view(row: Row, group: Row) -> View:
     return {
         **standard_view(row),
         **{name: row[name] for name in plain_ones},
-        "normalized_cidr": security.normal(row["remote_ip_prefix"]),
+        "normalized_cidr": security.normalize_prefix(row["remote_ip_prefix"]),
         "belongs_to_default_sg": group["is_default"],
         "_target": {"security_group:project_id": group["project_id"]},
     }
@@ -74,8 +74,8 @@ class SecurityGroups(Resource):
         **TAGGED,
         "name": Attribute(text(255), ""),
         "stateful": Attribute(boolean, True),
-        "shared": SHOWN_ONLY,
-        "security_group_rules": SHOWN_ONLY,
+        "shared": READ_ONLY,
+        "security_group_rules": READ_ONLY,
     }
 
     async def prepare(self, call: ApiRequest) -> None:
@@ -84,14 +84,14 @@ class SecurityGroups(Resource):
         if not project_id:
             return
         async with self.service.database.read() as db:
-            default_group = await security_groups.default_of(db, project_id)
+            default_group = await security_groups.get_default(db, project_id)
         if default_group is None:
             async with self.service.database.write() as db:
                 await security_groups.ensure_default(db, self.service, project_id)
 
     async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
         """Render security groups with their rules."""
-        rules = await security_groups.rules_of(db, [row["id"] for row in group_rows])
+        rules = await security_groups.get_rules(db, [row["id"] for row in group_rows])
         return [
             {
                 **standard_view(row),
@@ -125,7 +125,7 @@ class SecurityGroups(Resource):
         )
         row = {**self.new_row(values), "is_default": False}
         await rows.insert(db, self.table, row)
-        await security_groups.add_first_rules(db, self.service, row)
+        await security_groups.add_default_rules(db, self.service, row)
         return str(row["id"])
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
@@ -182,8 +182,8 @@ class SecurityGroupRules(Resource):
         "remote_ip_prefix": Attribute(security.prefix, None),
         "remote_group_id": Attribute(optional(plain(64)), None),
         "remote_address_group_id": Attribute(optional(plain(64)), None),
-        "normalized_cidr": SHOWN_ONLY,
-        "belongs_to_default_sg": SHOWN_ONLY,
+        "normalized_cidr": READ_ONLY,
+        "belongs_to_default_sg": READ_ONLY,
     }
 
     async def render_views(self, db: Connection, rule_rows: list[Row]) -> list[View]:
@@ -209,7 +209,7 @@ class SecurityGroupRules(Resource):
     ) -> Sequence[str]:
         """Create rules in bulk, rejecting duplicates. Shared data is read only once."""
         group_ids = {item["security_group_id"] for item in items}
-        rules_by_group = await security_groups.rules_of(db, list(group_ids))
+        rules_by_group = await security_groups.get_rules(db, list(group_ids))
         new_rows = []
         for item in items:
             security.check(item)
@@ -219,7 +219,7 @@ class SecurityGroupRules(Resource):
                 await self._address_group(db, context, item["remote_address_group_id"])
             beside = rules_by_group[item["security_group_id"]]
             for other in beside:
-                if security.same(other, item):
+                if security.are_equivalent(other, item):
                     raise in_use(
                         "SecurityGroupRuleExists",
                         f"Security group rule already exists. Rule id is {other['id']}.",
@@ -239,7 +239,7 @@ class SecurityGroupRules(Resource):
         if about not in context.known:
             group = await security_groups.get(db, name)
             if not context.is_allowed("get_security_group", of=group):
-                raise absent("Security group", group["id"])
+                raise resource_not_found("Security group", group["id"])
             context.known[about] = group
         return context.known[about]
 
@@ -249,7 +249,7 @@ class SecurityGroupRules(Resource):
             return
         row = await rows.by_id(db, security_group.address_group, name)
         if row is None or not context.is_allowed("get_address_group", of=row):
-            raise absent("Address group", name)
+            raise resource_not_found("Address group", name)
         context.known[about] = row
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:

@@ -24,19 +24,19 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.converters import (
+    READ_ONLY,
     REQUIRED,
-    SHOWN_ONLY,
     Attribute,
     array,
     boolean,
     cidr,
     integer,
-    nothing_but,
+    only_value,
     optional,
 )
 from networkd.db import subnets
-from networkd.fault import bad, in_use, malformed
-from networkd.ipam.addresses import outside, without
+from networkd.fault import bad_request, in_use, malformed
+from networkd.ipam.addresses import first_uncovered, subtract_prefixes
 from networkd.tables import network
 
 PREFIXES = array(cidr, unique=False)
@@ -66,8 +66,8 @@ class SubnetPools(Resource):
         "default_quota": Attribute(optional(integer()), None),
         "shared": Attribute(boolean, False, put=False),
         "is_default": Attribute(boolean, False),
-        "address_scope_id": Attribute(optional(nothing_but(None)), None),
-        "ip_version": SHOWN_ONLY,
+        "address_scope_id": Attribute(optional(only_value(None)), None),
+        "ip_version": READ_ONLY,
     }
 
     def routes(self) -> list[Route]:
@@ -109,7 +109,7 @@ class SubnetPools(Resource):
         """Create a subnet pool whose prefix length bounds are valid for its prefixes."""
         del context
         if not values["prefixes"]:
-            raise bad("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
+            raise bad_request("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
         net = ipaddress.ip_network(values["prefixes"][0])
         least = values.get("min_prefixlen")
         most = values.get("max_prefixlen")
@@ -136,7 +136,7 @@ class SubnetPools(Resource):
             table.c.id != row["id"],
         )
         if await rows.count(db, table, *others):
-            raise bad(
+            raise bad_request(
                 "A default subnetpool for this IP family has already been set: "
                 f"IPv{row['ip_version']}"
             )
@@ -154,9 +154,9 @@ class SubnetPools(Resource):
         }
         after = {**row, **columns}
         columns["prefixes"] = subnets.check_prefixes(after)
-        lost = outside(row["prefixes"], columns["prefixes"])
+        lost = first_uncovered(row["prefixes"], columns["prefixes"])
         if lost is not None:
-            raise bad(
+            raise bad_request(
                 f"Illegal update to prefixes: {lost} would no longer be included.",
                 "IllegalSubnetPoolPrefixUpdate",
             )
@@ -166,7 +166,7 @@ class SubnetPools(Resource):
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a subnet pool, unless subnets are allocated from it."""
-        if await subnets.nets_of(db, row["id"]):
+        if await subnets.get_pool_subnets(db, row["id"]):
             raise in_use(
                 "SubnetPoolInUse",
                 f"Unable to complete operation on subnet pool {row['id']}. Subnet pool has "
@@ -204,11 +204,11 @@ class SubnetPools(Resource):
             row, view = await self.seen(db, call, call.variables["id"])
             self.permit(call, "remove_prefixes", target_of(view))
             check_revision(call, row)
-            rest = without(row["prefixes"], requested)
-            allocated = await subnets.nets_of(db, row["id"])
-            lost = outside([subnet["cidr"] for subnet in allocated], rest)
+            rest = subtract_prefixes(row["prefixes"], requested)
+            allocated = await subnets.get_pool_subnets(db, row["id"])
+            lost = first_uncovered([subnet["cidr"] for subnet in allocated], rest)
             if lost is not None:
-                raise bad(
+                raise bad_request(
                     f"Illegal update to prefixes: subnet {lost} is allocated from them.",
                     "IllegalSubnetPoolPrefixUpdate",
                 )

@@ -23,8 +23,8 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.converters import (
+    READ_ONLY,
     REQUIRED,
-    SHOWN_ONLY,
     Attribute,
     address,
     array,
@@ -32,14 +32,14 @@ from networkd.converters import (
     choice,
     cidr,
     integer,
-    nothing_but,
+    only_value,
     optional,
     plain,
     record,
     uuid,
 )
 from networkd.db import networks, ports, routers, subnets
-from networkd.fault import absent, bad, invalid
+from networkd.fault import bad_request, invalid, resource_not_found
 from networkd.hostsync import agent_scheduler
 from networkd.ipam.addresses import check_pools, default_gateway, default_pools
 from networkd.tables import network
@@ -78,9 +78,9 @@ class Subnets(Resource):
         "prefixlen": Attribute(optional(integer(0, 128)), None, put=False),
         "use_default_subnetpool": Attribute(boolean, False, put=False),
         "service_types": Attribute(array(plain(64)), []),
-        "segment_id": Attribute(optional(nothing_but(None)), None),
-        "router:external": SHOWN_ONLY,
-        "shared": SHOWN_ONLY,
+        "segment_id": Attribute(optional(only_value(None)), None),
+        "router:external": READ_ONLY,
+        "shared": READ_ONLY,
     }
 
     def known(self) -> set[str]:
@@ -110,7 +110,7 @@ class Subnets(Resource):
         table = network.network
         columns = sa.select(table.c.id, table.c.project_id, table.c.shared, table.c.external)
         homes: dict[str, Row] = {}
-        for part in ports.pieces({row["network_id"] for row in subnet_rows}):
+        for part in ports.chunk_ids({row["network_id"] for row in subnet_rows}):
             statement = columns.where(table.c.id.in_(part))
             homes |= {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return [self._view(row, homes[row["network_id"]]) for row in subnet_rows]
@@ -164,23 +164,25 @@ class Subnets(Resource):
         """Create a subnet with the given CIDR, or allocate one from a subnet pool."""
         if values["ip_version"] == 5:
             raise invalid("ip_version is 4 or 6")
-        pool = await subnets.pool_of(db, values, values["ip_version"])
+        pool = await subnets.get_pool(db, values, values["ip_version"])
         if pool is not None and not (
             pool["shared"]
             or pool["project_id"] == context.identity.project_id
             or context.is_allowed("context_is_admin")
         ):
-            raise absent("Subnet pool", pool["id"])
+            raise resource_not_found("Subnet pool", pool["id"])
         if pool is None and values["cidr"] is None:
-            raise bad("A cidr must be specified in the absence of a subnet pool")
-        text = values["cidr"] if pool is None else await subnets.cut_from(db, pool, values)
+            raise bad_request("A cidr must be specified in the absence of a subnet pool")
+        text = (
+            values["cidr"] if pool is None else await subnets.allocate_from_pool(db, pool, values)
+        )
         net = ipaddress.ip_network(text)
         subnets.check_net(net, values["ip_version"])
         home = await visible_network(db, context, values["network_id"])
         subnets.check_mtu(home["mtu"], values["ip_version"])
         subnets.check_modes(values, net)
         subnets.check_names(net, values)
-        await subnets.check_alone(db, values["network_id"], net)
+        await subnets.check_no_overlap(db, values["network_id"], net)
         gateway = values["gateway_ip"] if "gateway_ip" in values else default_gateway(net)
         subnets.check_gateway(net, gateway)
         pools = values.get("allocation_pools")
@@ -243,7 +245,7 @@ async def visible_network(db: Connection, context: RequestContext, network_id: s
     about = ("network", network_id)
     if about not in context.known:
         row = await networks.get(db, network_id)
-        if not networks.may_see(context, row):
-            raise absent("Network", network_id)
+        if not networks.is_visible(context, row):
+            raise resource_not_found("Network", network_id)
         context.known[about] = row
     return context.known[about]

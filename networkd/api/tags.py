@@ -18,7 +18,7 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.fault import NetworkFault, bad, malformed
+from networkd.fault import NetworkFault, bad_request, malformed
 from networkd.service import Service
 
 
@@ -57,7 +57,7 @@ class Tags:
     async def _put(self, db: Connection, call: ApiRequest, row: Row, tags: list[str]) -> None:
         check_revision(call, row)
         if len(tags) > TAGS_MAX:
-            raise bad(f"The number of tags exceeds the maximum of {TAGS_MAX}.")
+            raise bad_request(f"The number of tags exceeds the maximum of {TAGS_MAX}.")
         await rows.update(db, self._kind.table, row["id"], {"tags": tags})
         await touch(db, self._service, self._kind.table, row["id"])
 

@@ -13,11 +13,11 @@ from networkd.api.networks import Networks
 from networkd.api.resource import PROJECT
 from networkd.api.routers import Routers
 from networkd.api.subnets import Subnets
-from networkd.converters import decoded
+from networkd.converters import decode_attributes
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE
 from networkd.db.subnets import POOLS
-from networkd.fault import NetworkFault, bad
+from networkd.fault import NetworkFault, bad_request
 from networkd.service import Service
 from networkd.tables import topology
 
@@ -52,7 +52,7 @@ class Topology:
         if name in {"null", "None", "none"}:
             name = call.identity.project_id
         if not name or not PROJECT.fullmatch(name):
-            raise bad("Invalid project ID.")
+            raise bad_request("Invalid project ID.")
         call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
@@ -82,7 +82,7 @@ class Topology:
         if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
             return topology_row
         router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
-        if router is not None and not await routers.legs(db, router["id"], INTERFACE):
+        if router is not None and not await routers.get_interfaces(db, router["id"], INTERFACE):
             await self._routers.delete(db, call, router)
             await self._service.changes.add(db)
         await rows.delete(db, TABLE, TABLE.c.project_id == name)
@@ -115,7 +115,7 @@ class Topology:
         outside, pools = requirements
 
         def body(kind: Any, **attributes: Any) -> Row:
-            return {**decoded(kind.attributes, attributes, new=True), "project_id": name}
+            return {**decode_attributes(kind.attributes, attributes, new=True), "project_id": name}
 
         network_id = await self._networks.create(db, call, body(self._networks, name=NAME))
         info = {"network_id": outside["id"]}
@@ -157,7 +157,7 @@ class Topology:
                 )
             router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
             if router is not None:
-                for leg in await routers.legs(db, router["id"], INTERFACE):
+                for leg in await routers.get_interfaces(db, router["id"], INTERFACE):
                     await routers.check_removable(
                         db, router, leg, {fixed_ip.subnet_id for fixed_ip in leg.addresses}
                     )

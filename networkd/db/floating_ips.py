@@ -15,9 +15,9 @@ from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE, PortRequest
-from networkd.fault import NetworkFault, bad, in_use
+from networkd.fault import NetworkFault, bad_request, in_use
 from networkd.ipam import quarantine
-from networkd.ipam.addresses import Choice
+from networkd.ipam.addresses import FixedIp
 from networkd.service import Service
 from networkd.states import NOT_APPLICABLE
 from networkd.tables import port, router
@@ -34,7 +34,7 @@ class InternalTarget(NamedTuple):
     router_id: str | None = None
 
 
-async def outside_port(
+async def create_external_port(
     db: Connection, service: Service, network_id: str, fixed_ip: dict[str, str]
 ) -> tuple[Row, str]:
     """Create a floating IP's port on an external network.
@@ -46,12 +46,12 @@ async def outside_port(
     """
     outside = await networks.get(db, network_id)
     if not outside["external"]:
-        raise bad(f"Network {network_id} is not a valid external network")
+        raise bad_request(f"Network {network_id} is not a valid external network")
     four = [
-        subnet for subnet in await ports.subnets_of(db, network_id) if subnet["ip_version"] == 4
+        subnet for subnet in await ports.get_subnets(db, network_id) if subnet["ip_version"] == 4
     ]
     if not four:
-        raise bad(
+        raise bad_request(
             f"Unable to find any IP address on external network {network_id}.",
             "ExternalIpAddressExhausted",
         )
@@ -71,15 +71,15 @@ async def outside_port(
             if fault.kind != "IpAddressGenerationFailure" or number == len(requests) - 1:
                 raise
             continue
-        return port_row, _four(choices)[0].address
-    raise bad(f"Unable to find any IP address on external network {network_id}.")
+        return port_row, _ipv4_only(choices)[0].address
+    raise bad_request(f"Unable to find any IP address on external network {network_id}.")
 
 
-def _four(choices: list[Choice]) -> list[Choice]:
+def _ipv4_only(choices: list[FixedIp]) -> list[FixedIp]:
     return [choice for choice in choices if ":" not in choice.address]
 
 
-async def point(
+async def resolve_target(
     db: Connection, network_id: str, inner: Row, address: str | None, *, own: str = ""
 ) -> InternalTarget:
     """Resolve the target for associating a floating IP with the port `inner`.
@@ -88,17 +88,19 @@ async def point(
         Fault: 400 if the port has no suitable fixed IP, 404 if no router connects the networks, or
             409 if the fixed IP already has a floating IP.
     """
-    ipv4_addresses = _four((await ports.addresses_of(db, [inner["id"]])).get(inner["id"], []))
+    ipv4_addresses = _ipv4_only((await ports.get_addresses(db, [inner["id"]])).get(inner["id"], []))
     if not ipv4_addresses:
-        raise bad(f"Cannot add floating IP to port {inner['id']} that has no fixed IPv4 addresses")
+        raise bad_request(
+            f"Cannot add floating IP to port {inner['id']} that has no fixed IPv4 addresses"
+        )
     if address is not None:
         chosen = next(
             (fixed_ip for fixed_ip in ipv4_addresses if fixed_ip.address == address), None
         )
         if chosen is None:
-            raise bad(f"Port {inner['id']} does not have fixed ip {address}")
+            raise bad_request(f"Port {inner['id']} does not have fixed ip {address}")
     elif len(ipv4_addresses) > 1:
-        raise bad(
+        raise bad_request(
             f"Port {inner['id']} has multiple fixed IPv4 addresses.  Must provide a specific "
             "IPv4 address when assigning a floating IP"
         )
@@ -126,7 +128,7 @@ async def point(
         FORWARDINGS.c.internal_ip_address == chosen.address,
     )
     if forwarded:
-        raise bad(
+        raise bad_request(
             f"Address {chosen.address} of port {inner['id']} is already used by a port forwarding.",
             "PortHasPortForwarding",
         )
@@ -134,7 +136,7 @@ async def point(
     return InternalTarget(inner["id"], chosen.address, router_id)
 
 
-async def router_between(db: Connection, network_id: str, port_id: str, inner: Choice) -> str:
+async def router_between(db: Connection, network_id: str, port_id: str, inner: FixedIp) -> str:
     """Return the ID of the router between a fixed IP's subnet and an external network.
 
     Raises:
@@ -168,7 +170,7 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: C
     return str(first[0])
 
 
-async def forwardings_of(db: Connection, *floatingip_ids: str) -> list[Row]:
+async def get_forwardings(db: Connection, *floatingip_ids: str) -> list[Row]:
     """Return the port forwardings of the given floating IPs, oldest first."""
     table = FORWARDINGS
     statement = sa.select(table).where(table.c.floatingip_id.in_(floatingip_ids))

@@ -11,30 +11,30 @@ from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.fault import NetworkFault, absent, in_use
+from networkd.fault import NetworkFault, in_use, resource_not_found
 from networkd.service import VXLAN_NUMBERS
 from networkd.tables import host, network, port, router
 
 TABLE = network.network
 VXLAN, FLAT, LOCAL = "vxlan", "flat", "local"
 # Owners of automatically created ports, which are deleted with their network.
-OWN_PORTS = ("network:dhcp",)
+AUTO_DELETE_PORT_OWNERS = ("network:dhcp",)
 
 
 async def get(db: Connection, network_id: str) -> Row:
     """Return a network without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, network_id)
     if row is None:
-        raise absent("Network", network_id)
+        raise resource_not_found("Network", network_id)
     return row
 
 
-def may_see(context: RequestContext, row: Row) -> bool:
+def is_visible(context: RequestContext, row: Row) -> bool:
     """Return True if the caller may see a network."""
     return context.is_allowed("get_network", of={**row, "router:external": row["external"]})
 
 
-async def carried(db: Connection) -> dict[str, int]:
+async def get_physical_mtus(db: Connection) -> dict[str, int]:
     """Return the lowest MTU that any host reports, by physical network.
 
     The empty name stands for tunnels.
@@ -99,7 +99,7 @@ async def check_unused(db: Connection, network_id: str) -> None:
         sa.select(table.c.id)
         .where(
             table.c.network_id == network_id,
-            table.c.device_owner.not_in(OWN_PORTS),
+            table.c.device_owner.not_in(AUTO_DELETE_PORT_OWNERS),
             table.c.id.not_in(idle),
         )
         .order_by(table.c.id)

@@ -12,10 +12,17 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.fault import NetworkFault, absent, in_use
+from networkd.fault import NetworkFault, in_use, resource_not_found
 from networkd.ipam import quarantine
-from networkd.ipam.addresses import AddressRequest, Choice, allocate_all, eui64, space_of, written
-from networkd.ipam.allocation import free_in, taken_among
+from networkd.ipam.addresses import (
+    AddressRequest,
+    FixedIp,
+    allocate_all,
+    eui64,
+    format_address,
+    space_of,
+)
+from networkd.ipam.allocation import free_in, used_among
 from networkd.service import Service
 from networkd.states import DOWN
 from networkd.tables import network, port, router
@@ -31,8 +38,8 @@ DHCP = "network:dhcp"
 INTERFACE = "network:router_interface"
 GATEWAY = "network:router_gateway"
 FLOATING = "network:floatingip"
-OF_ROUTERS = (INTERFACE, GATEWAY, FLOATING)
-NOWHERE: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
+ROUTER_OWNERS = (INTERFACE, GATEWAY, FLOATING)
+DISASSOCIATED: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
 
 
 class PortRequest(NamedTuple):
@@ -52,11 +59,13 @@ async def get(db: Connection, port_id: str) -> Row:
     """Return a port without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, port_id)
     if row is None:
-        raise absent("Port", port_id)
+        raise resource_not_found("Port", port_id)
     return row
 
 
-async def tell(db: Connection, service: Service, event: Event, *port_ids: str | None) -> None:
+async def notify_subscribers(
+    db: Connection, service: Service, event: Event, *port_ids: str | None
+) -> None:
     """Notify subscribed services of a port event, within the current transaction.
 
     Events cover changes to addresses (including floating IPs), security groups and the device.
@@ -64,62 +73,62 @@ async def tell(db: Connection, service: Service, event: Event, *port_ids: str | 
     Raises:
         Fault: A subscriber rejected the change.
     """
-    for part in pieces(port_id for port_id in port_ids if port_id):
+    for part in chunk_ids(port_id for port_id in port_ids if port_id):
         await service.callbacks.notify(db, "port", event, part)
 
 
-def pieces(names: Iterable[str]) -> Iterable[list[str]]:
+def chunk_ids(names: Iterable[str]) -> Iterable[list[str]]:
     """Split IDs into chunks that fit in one SQL statement."""
     all_names = list(names)
     return (all_names[at : at + IN_MAX] for at in range(0, len(all_names), IN_MAX))
 
 
-async def addresses_of(db: Connection, port_ids: Iterable[str]) -> dict[str, list[Choice]]:
+async def get_addresses(db: Connection, port_ids: Iterable[str]) -> dict[str, list[FixedIp]]:
     """Return the fixed IPs of each port in their stored order, by port ID."""
-    by_port: dict[str, list[Choice]] = {}
-    for part in pieces(port_ids):
+    by_port: dict[str, list[FixedIp]] = {}
+    for part in chunk_ids(port_ids):
         for row in await rows.filter_in(db, ADDRESSES, "port_id", part, "port_id", "position"):
-            choice = Choice(row["subnet_id"], row["address"])
+            choice = FixedIp(row["subnet_id"], row["address"])
             by_port.setdefault(row["port_id"], []).append(choice)
     return by_port
 
 
-async def groups_of(db: Connection, port_ids: Iterable[str]) -> dict[str, list[str]]:
+async def get_group_ids(db: Connection, port_ids: Iterable[str]) -> dict[str, list[str]]:
     """Return the security group IDs of each port, by port ID."""
     by_port: dict[str, list[str]] = {}
-    for part in pieces(port_ids):
+    for part in chunk_ids(port_ids):
         for row in await rows.filter_in(db, GROUPS, "port_id", part, "group_id"):
             by_port.setdefault(row["port_id"], []).append(row["group_id"])
     return by_port
 
 
-async def subnets_of(db: Connection, network_id: str) -> list[Row]:
+async def get_subnets(db: Connection, network_id: str) -> list[Row]:
     """Return the subnets of a network, oldest first."""
     return await rows.filter_in(db, network.subnet, "network_id", [network_id], "created_us", "id")
 
 
-async def choose(
+async def choose_addresses(
     db: Connection, request: AddressRequest, requested: Sequence[Mapping[str, str]] | None
-) -> list[Choice]:
+) -> list[FixedIp]:
     """Choose free addresses for a port.
 
     Raises:
         Fault: 400 for an invalid request, or 409 if an address is in use or none is free.
     """
-    return (await choose_all(db, request.network_id, [(request, requested)]))[0]
+    return (await choose_addresses_bulk(db, request.network_id, [(request, requested)]))[0]
 
 
-async def choose_all(
+async def choose_addresses_bulk(
     db: Connection,
     network_id: str,
     wishes: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
-) -> list[list[Choice]]:
+) -> list[list[FixedIp]]:
     """Choose addresses for several ports that are created together on one network.
 
     Only the relevant allocations are read: the requested and EUI-64 addresses, and the lowest free
     ones.
     """
-    spaces = [space_of(subnet) for subnet in await subnets_of(db, network_id)]
+    spaces = [space_of(subnet) for subnet in await get_subnets(db, network_id)]
     explicit = {
         fixed_ip["ip_address"]
         for _, requested in wishes
@@ -127,15 +136,17 @@ async def choose_all(
         if "ip_address" in fixed_ip
     }
     derived = {
-        written(eui64(space.net, request.mac), space.net)
+        format_address(eui64(space.net, request.mac), space.net)
         for space in spaces
         if space.automatic
         for request, _ in wishes
     }
-    quarantined = await quarantine.among(db, spaces, {request.port_id for request, _ in wishes})
+    quarantined = await quarantine.get_addresses(
+        db, spaces, {request.port_id for request, _ in wishes}
+    )
     unavailable = {
         subnet_id: values | quarantined[subnet_id]
-        for subnet_id, values in (await taken_among(db, spaces, explicit | derived)).items()
+        for subnet_id, values in (await used_among(db, spaces, explicit | derived)).items()
     }
     count = sum(len(requested or ()) or 1 for _, requested in wishes) + sum(
         map(len, quarantined.values())
@@ -144,7 +155,7 @@ async def choose_all(
     return allocate_all(free, unavailable, wishes)
 
 
-async def put_addresses(db: Connection, port_id: str, choices: Sequence[Choice]) -> None:
+async def put_addresses(db: Connection, port_id: str, choices: Sequence[FixedIp]) -> None:
     """Replace a port's addresses and quarantine those that it loses."""
     lost = ADDRESSES.c.address.not_in([fixed_ip.address for fixed_ip in choices])
     await quarantine.add_ports(db, TABLE.c.id == port_id, lost)
@@ -152,7 +163,7 @@ async def put_addresses(db: Connection, port_id: str, choices: Sequence[Choice])
     await rows.insert_all(db, ADDRESSES, address_rows(port_id, choices))
 
 
-def address_rows(port_id: str, choices: Sequence[Choice]) -> list[Row]:
+def address_rows(port_id: str, choices: Sequence[FixedIp]) -> list[Row]:
     """Return the address table rows for a port."""
     return [
         {
@@ -228,7 +239,7 @@ async def _macs_among(db: Connection, network_id: str, macs: set[str]) -> set[st
     return {str(mac) for mac in (await db.execute(statement)).scalars()}
 
 
-def blank(service: Service, request: PortRequest) -> Row:
+def service_port_row(service: Service, request: PortRequest) -> Row:
     """Return the row of a new service port, with port security disabled."""
     now_us = service.now_us()
     return {
@@ -259,16 +270,16 @@ def blank(service: Service, request: PortRequest) -> Row:
 
 async def create(
     db: Connection, service: Service, request: PortRequest
-) -> tuple[Row, list[Choice]]:
+) -> tuple[Row, list[FixedIp]]:
     """Create a service port and return its row and addresses.
 
     Raises:
         Fault: 409 if no address is available.
     """
-    row = blank(service, request)
+    row = service_port_row(service, request)
     row["mac_address"] = await mac_for(db, service, request.network_id)
     address_request = AddressRequest(request.network_id, row["mac_address"], request.owner)
-    choices = await choose(db, address_request, request.fixed_ips)
+    choices = await choose_addresses(db, address_request, request.fixed_ips)
     await rows.insert(db, TABLE, row)
     await rows.insert_all(db, ADDRESSES, address_rows(row["id"], choices))
     return row, choices
@@ -289,7 +300,7 @@ async def drop(db: Connection, port_id: str) -> None:
     Its floating IPs are disassociated and its port forwardings are deleted.
     """
     await quarantine.add_ports(db, TABLE.c.id == port_id)
-    await change_floating(db, NOWHERE, router.floatingip.c.port_id == port_id)
+    await change_floating(db, DISASSOCIATED, router.floatingip.c.port_id == port_id)
     table = router.forwarding
     if await rows.delete(db, table, table.c.internal_port_id == port_id):
         await _detach_idle_floating_ips(db)
@@ -300,7 +311,7 @@ async def release_lost_addresses(db: Connection, port_id: str, remaining: set[st
     """Remove floating IP associations and forwardings to a port's former addresses."""
     await change_floating(
         db,
-        NOWHERE,
+        DISASSOCIATED,
         router.floatingip.c.port_id == port_id,
         router.floatingip.c.fixed_ip_address.not_in(remaining),
     )

@@ -38,13 +38,13 @@ TABLES: Mapping[str, sa.Table] = {
 }
 
 
-async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
+async def get_limits(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's limits by resource, including defaults."""
     overrides = await rows.filter_in(db, LIMITS, "project_id", [project_id])
     return {**DEFAULTS, **{row["resource"]: row["hard_limit"] for row in overrides}}
 
 
-async def used_by(db: Connection, project_id: str) -> dict[str, int]:
+async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's usage of each resource."""
     return {
         name: await rows.count(db, table, table.c.project_id == project_id)
@@ -56,7 +56,7 @@ async def check(db: Connection, project_id: str, resource: str, more: int = 1) -
     """Raise a 409 fault (OverQuota) unless the project may create `more` resources."""
     if not project_id:
         return
-    limit = (await limits_of(db, project_id))[resource]
+    limit = (await get_limits(db, project_id))[resource]
     table = TABLES[resource]
     if limit >= 0 and await rows.count(db, table, table.c.project_id == project_id) + more > limit:
         raise over_quota(resource)

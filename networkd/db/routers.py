@@ -13,10 +13,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.db import networks, ports
 from networkd.db.ports import GATEWAY, INTERFACE, PortRequest
-from networkd.fault import NetworkFault, absent, bad, in_use
+from networkd.fault import NetworkFault, bad_request, in_use, resource_not_found
 from networkd.hostsync import agent_scheduler
 from networkd.hostsync.invalidation import changing
-from networkd.ipam.addresses import AddressRequest, Choice, overlap
+from networkd.ipam.addresses import AddressRequest, FixedIp, overlap
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, port, router
@@ -31,7 +31,7 @@ class RouterInterface(NamedTuple):
     """A router port with its addresses and their subnets."""
 
     port: Row
-    addresses: list[Choice]
+    addresses: list[FixedIp]
     subnets: list[Row]
 
 
@@ -39,7 +39,7 @@ async def get(db: Connection, router_id: str) -> Row:
     """Return a router without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, router_id)
     if row is None:
-        raise absent("Router", router_id)
+        raise resource_not_found("Router", router_id)
     return row
 
 
@@ -49,7 +49,7 @@ async def subnet_rows(db: Connection, names: set[str]) -> dict[str, Row]:
     return {row["id"]: row for row in await rows.fetch_all(db, statement)}
 
 
-async def legs(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
+async def get_interfaces(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
     """Return a router's ports with the given owners (default: interfaces and gateway)."""
     table = port.port
     statement = (
@@ -60,7 +60,7 @@ async def legs(db: Connection, router_id: str, *owners: str) -> list[RouterInter
         .order_by(table.c.created_us, table.c.id)
     )
     port_rows = await rows.fetch_all(db, statement)
-    addresses = await ports.addresses_of(db, [row["id"] for row in port_rows])
+    addresses = await ports.get_addresses(db, [row["id"] for row in port_rows])
     names = {choice.subnet_id for choices in addresses.values() for choice in choices}
     subnets = await subnet_rows(db, names)
     return [
@@ -80,14 +80,14 @@ async def check_overlap(
 
     The port `but` is ignored.
     """
-    for leg in await legs(db, router_id):
+    for leg in await get_interfaces(db, router_id):
         for attached in leg.subnets:
             for subnet in new_subnets:
                 if attached["id"] == subnet["id"] and leg.port["id"] != but:
-                    raise bad(f"Router already has a port on subnet {subnet['id']}")
+                    raise bad_request(f"Router already has a port on subnet {subnet['id']}")
                 nets = [ipaddress.ip_network(attached["cidr"])]
                 if leg.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
-                    raise bad(
+                    raise bad_request(
                         f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr "
                         f"{attached['cidr']} of subnet {attached['id']}."
                     )
@@ -110,10 +110,10 @@ async def set_gateway(
         return
     name = info.get("network_id")
     if name is None:
-        raise bad("external_gateway_info needs a network_id.")
+        raise bad_request("external_gateway_info needs a network_id.")
     outside = await networks.get(db, name)
     if not outside["external"]:
-        raise bad(f"Network {name} is not an external network")
+        raise bad_request(f"Network {name} is not an external network")
     snat = info.get("enable_snat", True)
     fixed_ips = info.get("external_fixed_ips")
     if row["gateway_network_id"] == name:
@@ -124,7 +124,7 @@ async def set_gateway(
     await clear_gateway(db, row)
     port_request = PortRequest(name, GATEWAY, row["id"], "", fixed_ips or None, row["host"])
     gateway_port, choices = await ports.create(db, service, port_request)
-    await check_overlap(db, row["id"], await _subnets_of(db, choices), but=gateway_port["id"])
+    await check_overlap(db, row["id"], await _get_subnets(db, choices), but=gateway_port["id"])
     columns = {
         "gateway_port_id": gateway_port["id"],
         "gateway_network_id": name,
@@ -134,14 +134,14 @@ async def set_gateway(
     await agent_scheduler.schedule_router(db, service, row["id"])
 
 
-async def _subnets_of(db: Connection, choices: Sequence[Choice]) -> list[Row]:
+async def _get_subnets(db: Connection, choices: Sequence[FixedIp]) -> list[Row]:
     subnets_by_id = await subnet_rows(db, {choice.subnet_id for choice in choices})
     return list(subnets_by_id.values())
 
 
 async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[str, str]]) -> None:
     gateway_port = await ports.get(db, row["gateway_port_id"])
-    current = (await ports.addresses_of(db, [gateway_port["id"]])).get(gateway_port["id"], [])
+    current = (await ports.get_addresses(db, [gateway_port["id"]])).get(gateway_port["id"], [])
     request = AddressRequest(
         gateway_port["network_id"],
         gateway_port["mac_address"],
@@ -149,7 +149,7 @@ async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[st
         tuple(current),
         gateway_port["id"],
     )
-    chosen = await ports.choose(db, request, fixed_ips)
+    chosen = await ports.choose_addresses(db, request, fixed_ips)
     await ports.put_addresses(db, gateway_port["id"], chosen)
 
 
@@ -162,7 +162,7 @@ async def address_gateways(db: Connection, subnet: Row) -> None:
     gateways = await rows.filter_by(
         db, table, network_id=subnet["network_id"], device_owner=GATEWAY
     )
-    addresses = await ports.addresses_of(db, [gateway["id"] for gateway in gateways])
+    addresses = await ports.get_addresses(db, [gateway["id"] for gateway in gateways])
     for gateway in sorted(gateways, key=lambda row: str(row["id"])):
         current = addresses.get(gateway["id"], [])
         if any(ipaddress.ip_address(it.address).version == subnet["ip_version"] for it in current):
@@ -171,7 +171,7 @@ async def address_gateways(db: Connection, subnet: Row) -> None:
             subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
         )
         retained = [{"subnet_id": it.subnet_id, "ip_address": it.address} for it in current]
-        chosen = await ports.choose(db, request, [*retained, {"subnet_id": subnet["id"]}])
+        chosen = await ports.choose_addresses(db, request, [*retained, {"subnet_id": subnet["id"]}])
         await ports.put_addresses(db, gateway["id"], chosen)
 
 
@@ -204,10 +204,12 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
     """Attach a router to a subnet at the gateway address and return the port."""
     gateway = subnet["gateway_ip"]
     if gateway is None:
-        raise bad(f"Subnet for router interface must have a gateway IP: {subnet['id']} has none.")
+        raise bad_request(
+            f"Subnet for router interface must have a gateway IP: {subnet['id']} has none."
+        )
     await check_overlap(db, row["id"], [subnet])
     fixed_ips = [{"subnet_id": subnet["id"], "ip_address": gateway}]
-    for leg in await legs(db, row["id"], INTERFACE):
+    for leg in await get_interfaces(db, row["id"], INTERFACE):
         same = leg.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
         if same and all(attached["ip_version"] == 6 for attached in leg.subnets):
             retained = [
@@ -217,7 +219,7 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
             request = AddressRequest(
                 subnet["network_id"], leg.port["mac_address"], INTERFACE, tuple(leg.addresses)
             )
-            choices = await ports.choose(db, request, retained + fixed_ips)
+            choices = await ports.choose_addresses(db, request, retained + fixed_ips)
             await ports.put_addresses(db, leg.port["id"], choices)
             return leg.port
     port_request = PortRequest(
@@ -241,12 +243,12 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
             f"{port_row['network_id']}. Port already has an attached device "
             f"{port_row['device_id']}.",
         )
-    choices = (await ports.addresses_of(db, [port_row["id"]])).get(port_row["id"], [])
+    choices = (await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], [])
     subnets = await subnet_rows(db, {choice.subnet_id for choice in choices})
     if not choices:
-        raise bad(f"Port {port_row['id']} has no fixed IPs: a router port needs one.")
+        raise bad_request(f"Port {port_row['id']} has no fixed IPs: a router port needs one.")
     if sum(1 for fixed_ip in choices if subnets[fixed_ip.subnet_id]["ip_version"] == 4) > 1:
-        raise bad("Cannot have multiple IPv4 subnets on router port")
+        raise bad_request("Cannot have multiple IPv4 subnets on router port")
     await check_overlap(db, row["id"], list(subnets.values()))
     columns = {
         "device_id": row["id"],
@@ -296,7 +298,7 @@ async def check_removable(
     fixed = [
         floating_ip["fixed_ip_address"] for floating_ip in inner if floating_ip["fixed_ip_address"]
     ]
-    fixed += await _forwarded(db, row["id"])
+    fixed += await _forwarded_addresses(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
         raise in_use(
             "RouterInterfaceInUseByFloatingIP",
@@ -305,7 +307,7 @@ async def check_removable(
         )
 
 
-async def _forwarded(db: Connection, router_id: str) -> list[str]:
+async def _forwarded_addresses(db: Connection, router_id: str) -> list[str]:
     table = router.forwarding
     statement = (
         sa.select(table.c.internal_ip_address)
@@ -321,12 +323,12 @@ async def _forwarded(db: Connection, router_id: str) -> list[str]:
 async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, str]]) -> None:
     """Raise a 400 fault if a next hop is unreachable or is the router's own address."""
     if len(routes) > ROUTES_MAX:
-        raise bad(
+        raise bad_request(
             f"Unable to complete operation for {row['id']}. The number of routes exceeds the "
             f"maximum {ROUTES_MAX}.",
             "RoutesExhausted",
         )
-    interfaces = await legs(db, row["id"])
+    interfaces = await get_interfaces(db, row["id"])
     router_addresses = {choice.address for leg in interfaces for choice in leg.addresses}
     nets = [ipaddress.ip_network(subnet["cidr"]) for leg in interfaces for subnet in leg.subnets]
     for route in routes:
@@ -342,4 +344,4 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
 
 
 def _invalid_route(route: Mapping[str, str], reason: str) -> NetworkFault:
-    return bad(f"Invalid format for routes: {dict(route)}, {reason}", "InvalidRoutes")
+    return bad_request(f"Invalid format for routes: {dict(route)}, {reason}", "InvalidRoutes")

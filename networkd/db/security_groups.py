@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.fault import absent
+from networkd.fault import resource_not_found
 from networkd.service import Service
 from networkd.tables import security_group
 
@@ -24,7 +24,7 @@ async def get(db: Connection, group_id: str) -> Row:
     """Return a security group without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, group_id)
     if row is None:
-        raise absent("Security group", group_id)
+        raise resource_not_found("Security group", group_id)
     return row
 
 
@@ -58,7 +58,7 @@ def rule_row(service: Service, group: Row, direction: str, ethertype: str) -> Ro
     }
 
 
-async def add_first_rules(db: Connection, service: Service, group: Row) -> None:
+async def add_default_rules(db: Connection, service: Service, group: Row) -> None:
     """Add a new group's initial rules, which allow all egress.
 
     The default group also allows ingress from its own members.
@@ -70,7 +70,7 @@ async def add_first_rules(db: Connection, service: Service, group: Row) -> None:
             await rows.insert(db, RULES, {**entering, "remote_group_id": group["id"]})
 
 
-async def default_of(db: Connection, project_id: str) -> str | None:
+async def get_default(db: Connection, project_id: str) -> str | None:
     """Return the ID of a project's default group, or None if it does not exist yet."""
     statement = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, TABLE.c.is_default)
     group_id = (await db.execute(statement)).scalar()
@@ -79,7 +79,7 @@ async def default_of(db: Connection, project_id: str) -> str | None:
 
 async def ensure_default(db: Connection, service: Service, project_id: str) -> str:
     """Return the ID of a project's default group, creating the group if needed."""
-    group_id = await default_of(db, project_id)
+    group_id = await get_default(db, project_id)
     if group_id is not None:
         return group_id
     group = {
@@ -90,11 +90,11 @@ async def ensure_default(db: Connection, service: Service, project_id: str) -> s
         "is_default": True,
     }
     await rows.insert(db, TABLE, group)
-    await add_first_rules(db, service, group)
+    await add_default_rules(db, service, group)
     return str(group["id"])
 
 
-async def rules_of(db: Connection, group_ids: Sequence[str]) -> dict[str, list[Row]]:
+async def get_rules(db: Connection, group_ids: Sequence[str]) -> dict[str, list[Row]]:
     """Return the rules of each group, oldest first, by group ID."""
     by_group: dict[str, list[Row]] = {name: [] for name in group_ids}
     for row in await rows.filter_in(db, RULES, "security_group_id", group_ids, "created_us", "id"):

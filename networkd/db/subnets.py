@@ -17,27 +17,27 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.converters import Net
 from networkd.db import ports
-from networkd.fault import NetworkFault, absent, bad, in_use, invalid
+from networkd.fault import NetworkFault, bad_request, in_use, invalid, resource_not_found
 from networkd.ipam.addresses import (
     AUTOMATIC_MODES,
     SLAAC_PREFIX,
-    Choice,
+    FixedIp,
     compacted,
-    cut,
     eui64,
+    first_free_cidr,
+    first_uncovered,
+    format_address,
     is_host,
     number,
-    outside,
     overlap,
     space_of,
-    written,
 )
 from networkd.service import Service
 from networkd.tables import network, port
 
 TABLE = network.subnet
 POOLS = network.subnetpool
-OWN_PORTS = (ports.DHCP,)
+AUTO_DELETE_PORT_OWNERS = (ports.DHCP,)
 NAMESERVERS_MAX = 5
 ROUTES_MAX = 20
 PREFIXES_MAX = 1000  # Per subnet pool.
@@ -48,7 +48,7 @@ async def get(db: Connection, subnet_id: str) -> Row:
     """Return a subnet without checking access, or raise a 404 fault."""
     row = await rows.by_id(db, TABLE, subnet_id)
     if row is None:
-        raise absent("Subnet", subnet_id)
+        raise resource_not_found("Subnet", subnet_id)
     return row
 
 
@@ -112,13 +112,13 @@ def check_gateway(net: Net, gateway: str | None) -> None:
 def check_names(net: Net, values: Mapping[str, Any]) -> None:
     """Raise a 400 fault if name servers or routes are too many or of the wrong version."""
     if len(values.get("dns_nameservers", ())) > NAMESERVERS_MAX:
-        raise bad(
+        raise bad_request(
             "Unable to complete operation. The number of DNS nameservers exceeds the limit "
             f"{NAMESERVERS_MAX}.",
             "DNSNameServersExhausted",
         )
     if len(values.get("host_routes", ())) > ROUTES_MAX:
-        raise bad(
+        raise bad_request(
             "Unable to complete operation. The number of host routes exceeds the limit "
             f"{ROUTES_MAX}.",
             "HostRoutesExhausted",
@@ -135,9 +135,9 @@ def check_names(net: Net, values: Mapping[str, Any]) -> None:
             raise invalid(f"host route {route} does not match the IP version of {net}")
 
 
-async def check_alone(db: Connection, network_id: str, net: Net) -> None:
+async def check_no_overlap(db: Connection, network_id: str, net: Net) -> None:
     """Raise a 400 fault if a CIDR overlaps another subnet of the network."""
-    others = [ipaddress.ip_network(row["cidr"]) for row in await ports.subnets_of(db, network_id)]
+    others = [ipaddress.ip_network(row["cidr"]) for row in await ports.get_subnets(db, network_id)]
     if overlap(net, others) is not None:
         raise invalid(
             f"Requested subnet with cidr: {net} for network: {network_id} overlaps with "
@@ -148,9 +148,12 @@ async def check_alone(db: Connection, network_id: str, net: Net) -> None:
 async def check_unused(db: Connection, row: Row) -> None:
     """Raise a 409 fault if ports use a subnet, ignoring DHCP and EUI-64 addresses."""
     table, addresses = port.port, ports.ADDRESSES
-    conditions = [addresses.c.subnet_id == row["id"], table.c.device_owner.not_in(OWN_PORTS)]
+    conditions = [
+        addresses.c.subnet_id == row["id"],
+        table.c.device_owner.not_in(AUTO_DELETE_PORT_OWNERS),
+    ]
     if space_of(row).automatic:
-        conditions.append(table.c.device_owner.in_(ports.OF_ROUTERS))
+        conditions.append(table.c.device_owner.in_(ports.ROUTER_OWNERS))
     statement = (
         sa.select(table.c.id).join(addresses, addresses.c.port_id == table.c.id).where(*conditions)
     )
@@ -190,17 +193,19 @@ async def add_automatic_addresses(db: Connection, service: Service, row: Row) ->
         return
     table = port.port
     statement = sa.select(table).where(
-        table.c.network_id == row["network_id"], table.c.device_owner.not_in(ports.OF_ROUTERS)
+        table.c.network_id == row["network_id"], table.c.device_owner.not_in(ports.ROUTER_OWNERS)
     )
     port_rows = await rows.fetch_all(db, statement)
-    current = await ports.addresses_of(db, [port_row["id"] for port_row in port_rows])
+    current = await ports.get_addresses(db, [port_row["id"] for port_row in port_rows])
     added: list[Row] = []
     for port_row in port_rows:
-        address = written(eui64(space.net, port_row["mac_address"]), space.net)
-        with_new = [*current.get(port_row["id"], ()), Choice(row["id"], address)]
+        address = format_address(eui64(space.net, port_row["mac_address"]), space.net)
+        with_new = [*current.get(port_row["id"], ()), FixedIp(row["id"], address)]
         added.append(ports.address_rows(port_row["id"], with_new)[-1])
     await rows.insert_all(db, ports.ADDRESSES, added)
-    await ports.tell(db, service, Event.AFTER_UPDATE, *(port_row["id"] for port_row in port_rows))
+    await ports.notify_subscribers(
+        db, service, Event.AFTER_UPDATE, *(port_row["id"] for port_row in port_rows)
+    )
 
 
 async def remove(db: Connection, service: Service, row: Row) -> None:
@@ -215,13 +220,13 @@ async def remove(db: Connection, service: Service, row: Row) -> None:
     port_ids = list((await db.execute(statement)).scalars())
     # The deletion cascades to the subnet's addresses.
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    await ports.tell(db, service, Event.AFTER_UPDATE, *port_ids)
+    await ports.notify_subscribers(db, service, Event.AFTER_UPDATE, *port_ids)
 
 
 # Subnet pools.
 
 
-async def pool_of(db: Connection, values: Mapping[str, Any], version: int) -> Row | None:
+async def get_pool(db: Connection, values: Mapping[str, Any], version: int) -> Row | None:
     """Return the pool from which a new subnet is allocated, or None.
 
     Raises:
@@ -231,10 +236,10 @@ async def pool_of(db: Connection, values: Mapping[str, Any], version: int) -> Ro
     name = values.get("subnetpool_id")
     if values.get("use_default_subnetpool"):
         if name or values.get("cidr"):
-            raise bad("subnetpool_id and use_default_subnetpool cannot both be specified")
+            raise bad_request("subnetpool_id and use_default_subnetpool cannot both be specified")
         default_pools = await rows.filter_by(db, POOLS, is_default=True, ip_version=version)
         if not default_pools:
-            raise bad(f"No default subnetpool found for IPv{version}")
+            raise bad_request(f"No default subnetpool found for IPv{version}")
         return default_pools[0]
     if name is None:
         return None
@@ -242,25 +247,25 @@ async def pool_of(db: Connection, values: Mapping[str, Any], version: int) -> Ro
     if row is None:
         raise NetworkFault(404, "SubnetPoolNotFound", f"Subnet pool {name} could not be found.")
     if row["ip_version"] != version:
-        raise bad(
+        raise bad_request(
             "Cannot allocate requested subnet from the available set of prefixes: wrong version"
         )
     return row
 
 
-async def nets_of(db: Connection, pool_id: str) -> list[Row]:
+async def get_pool_subnets(db: Connection, pool_id: str) -> list[Row]:
     """Return the subnets that are allocated from a pool."""
     return await rows.filter_by(db, TABLE, subnetpool_id=pool_id)
 
 
-async def cut_from(db: Connection, pool: Row, values: Mapping[str, Any]) -> str:
+async def allocate_from_pool(db: Connection, pool: Row, values: Mapping[str, Any]) -> str:
     """Return the requested CIDR, or the lowest free one, from a subnet pool.
 
     Raises:
         Fault: 400 for a disallowed prefix length, or 409 if the range is unavailable or the pool
             quota is exceeded.
     """
-    allocated = await nets_of(db, pool["id"])
+    allocated = await get_pool_subnets(db, pool["id"])
     requested_cidr = values.get("cidr")
     length = values.get("prefixlen")
     if requested_cidr is not None:
@@ -270,30 +275,32 @@ async def cut_from(db: Connection, pool: Row, values: Mapping[str, Any]) -> str:
     await _check_quota(db, pool, allocated, values["project_id"], length)
     used_cidrs = [row["cidr"] for row in allocated]
     if requested_cidr is None:
-        free_cidr = cut(pool["prefixes"], used_cidrs, length)
+        free_cidr = first_free_cidr(pool["prefixes"], used_cidrs, length)
         if free_cidr is None:
-            raise _not_cut(f"Insufficient prefix space to allocate subnet size /{length}")
+            raise _allocation_error(f"Insufficient prefix space to allocate subnet size /{length}")
         return free_cidr
     clash = overlap(ipaddress.ip_network(requested_cidr), map(ipaddress.ip_network, used_cidrs))
-    if clash is not None or outside([requested_cidr], pool["prefixes"]):
-        raise _not_cut("Cannot allocate requested subnet from the available set of prefixes")
+    if clash is not None or first_uncovered([requested_cidr], pool["prefixes"]):
+        raise _allocation_error(
+            "Cannot allocate requested subnet from the available set of prefixes"
+        )
     return str(requested_cidr)
 
 
-def _not_cut(reason: str) -> NetworkFault:
+def _allocation_error(reason: str) -> NetworkFault:
     return NetworkFault(409, "SubnetAllocationError", f"Failed to allocate subnet: {reason}.")
 
 
 def check_length(pool: Mapping[str, Any], length: int) -> None:
     """Raise a 400 fault if a prefix length is outside a pool's bounds."""
     if length < pool["min_prefixlen"]:
-        raise bad(
+        raise bad_request(
             f"Unable to allocate subnet with prefix length {length}, minimum allowed prefix "
             f"is {pool['min_prefixlen']}.",
             "MinPrefixSubnetAllocationError",
         )
     if length > pool["max_prefixlen"]:
-        raise bad(
+        raise bad_request(
             f"Unable to allocate subnet with prefix length {length}, maximum allowed prefix "
             f"is {pool['max_prefixlen']}.",
             "MaxPrefixSubnetAllocationError",
@@ -331,15 +338,17 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
             are invalid.
     """
     if len(pool["prefixes"]) > PREFIXES_MAX:
-        raise bad(f"A subnet pool can have at most {PREFIXES_MAX} prefixes.")
+        raise bad_request(f"A subnet pool can have at most {PREFIXES_MAX} prefixes.")
     nets = [ipaddress.ip_network(prefix) for prefix in pool["prefixes"]]
     if not nets:
-        raise bad("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
+        raise bad_request("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
     if len({net.version for net in nets}) > 1:
-        raise bad("Cannot mix IPv4 and IPv6 prefixes in a subnet pool.", "PrefixVersionMismatch")
+        raise bad_request(
+            "Cannot mix IPv4 and IPv6 prefixes in a subnet pool.", "PrefixVersionMismatch"
+        )
     least, most, usual = (pool[f"{name}_prefixlen"] for name in ("min", "max", "default"))
     if not 0 <= least <= usual <= most <= nets[0].max_prefixlen:
-        raise bad(
+        raise bad_request(
             f"Illegal prefix bounds: min_prefixlen={least}, default_prefixlen={usual}, "
             f"max_prefixlen={most}.",
             "IllegalSubnetPoolPrefixBounds",

@@ -25,7 +25,7 @@ from networkd.tables import host, network, port, router
 PORTS = port.port
 HOSTS = host.host
 AGENTS = host.agent
-GIVEN = host.dhcp
+DHCP_ASSIGNMENTS = host.dhcp
 ROUTERS = router.router
 
 L2_AGENT = "Linux bridge agent"
@@ -35,7 +35,7 @@ METADATA_AGENT = "Metadata agent"
 KINDS = (L2_AGENT, L3_AGENT, DHCP_AGENT, METADATA_AGENT)
 
 
-def alive(service: Service, row: Row) -> bool:
+def is_alive(service: Service, row: Row) -> bool:
     """Return True if a host has a recent heartbeat, excluding an outage of the control plane."""
     age_us = service.database.outages.heartbeat_age_us(row["heartbeat_us"], service.now_us())
     return age_us <= ALIVE_US
@@ -62,8 +62,8 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
 
 async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
     """Return the hosts that an operator assigned to a network, optionally from `among`."""
-    conditions = GIVEN.c.network_id == network_id, _on(GIVEN.c.host, among)
-    statement = sa.select(GIVEN.c.host).where(*conditions)
+    conditions = DHCP_ASSIGNMENTS.c.network_id == network_id, _on(DHCP_ASSIGNMENTS.c.host, among)
+    statement = sa.select(DHCP_ASSIGNMENTS.c.host).where(*conditions)
     return {str(name) for name in (await db.execute(statement)).scalars()}
 
 
@@ -75,7 +75,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     """
     fixed_ips = [
         {"subnet_id": subnet["id"]}
-        for subnet in await ports.subnets_of(db, network_id)
+        for subnet in await ports.get_subnets(db, network_id)
         if subnet["enable_dhcp"]
     ]
     hosts: set[str] = set()
@@ -91,7 +91,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     for row in present:
         if row["host"] not in hosts:
             await ports.drop(db, row["id"])
-    await _follow_subnets(db, [row for row in present if row["host"] in hosts], fixed_ips)
+    await _sync_dhcp_addresses(db, [row for row in present if row["host"] in hosts], fixed_ips)
     for name in sorted(hosts - {row["host"] for row in present}):
         project_id = await _owner(db, network_id)
         device_id = f"dhcp-{name}-{network_id}"
@@ -99,11 +99,11 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
         await ports.create(db, service, port_request)
 
 
-async def _follow_subnets(
+async def _sync_dhcp_addresses(
     db: Connection, present: Sequence[Row], fixed_ips: Sequence[Mapping[str, str]]
 ) -> None:
     """Give each DHCP port an address in each requested subnet, and in no other."""
-    addresses = await ports.addresses_of(db, [row["id"] for row in present])
+    addresses = await ports.get_addresses(db, [row["id"] for row in present])
     subnet_ids = {fixed_ip["subnet_id"] for fixed_ip in fixed_ips}
     changing = [
         row
@@ -121,7 +121,7 @@ async def _follow_subnets(
         )
         for row in changing
     ]
-    chosen = await ports.choose_all(db, changing[0]["network_id"], wishes)
+    chosen = await ports.choose_addresses_bulk(db, changing[0]["network_id"], wishes)
     for row, choices in zip(changing, chosen, strict=True):
         await ports.put_addresses(db, row["id"], choices)
 
@@ -145,7 +145,7 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     rank_by_host = {
         str(row["host"]): 0 if row["physical"] else 1 if row["host"] == service.node else 2
         for row in await rows.fetch_all(db, sa.select(HOSTS))
-        if alive(service, row) and row["host"] not in closed
+        if is_alive(service, row) and row["host"] not in closed
     }
     counts: dict[str, int] = {}
     statement = sa.select(ROUTERS.c.host, sa.func.count()).group_by(ROUTERS.c.host)
@@ -177,7 +177,7 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
         await assign_router(db, row, hosts[0])
 
 
-async def lost_routers(db: Connection, service: Service) -> list[Row]:
+async def unhosted_routers(db: Connection, service: Service) -> list[Row]:
     """Return the routers with ports that have no host or whose host is dead.
 
     A host counts as dead only if another host kept reporting during that time. After an outage of
@@ -186,9 +186,9 @@ async def lost_routers(db: Connection, service: Service) -> list[Row]:
     host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     lasting_us = service.now_us() - ALIVE_US
     has_steady_host = any(
-        alive(service, row) and row["started_us"] < lasting_us for row in host_rows
+        is_alive(service, row) and row["started_us"] < lasting_us for row in host_rows
     )
-    live_hosts = {row["host"] for row in host_rows if alive(service, row) or not has_steady_host}
+    live_hosts = {row["host"] for row in host_rows if is_alive(service, row) or not has_steady_host}
     has_leg = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
     statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(live_hosts), has_leg)
     return await rows.fetch_all(db, statement.order_by(ROUTERS.c.id))

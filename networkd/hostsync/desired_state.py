@@ -17,7 +17,7 @@ from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -29,7 +29,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
-from networkd.ipam.addresses import Choice
+from networkd.ipam.addresses import FixedIp
 
 Row = Mapping[str, Any]
 DHCP = "network:dhcp"
@@ -43,7 +43,7 @@ class Rows(NamedTuple):
     networks: Mapping[str, Row]
     subnets: Mapping[str, Row]
     ports: Mapping[str, Row]  # All ports of these networks.
-    addresses: Mapping[str, list[Choice]]  # By port.
+    addresses: Mapping[str, list[FixedIp]]  # By port.
     port_groups: Mapping[str, list[str]]  # By port.
     routers: Mapping[str, Row]  # Routers scheduled to the host.
     floating: Iterable[Row]  # Floating IPs of these routers.
@@ -65,7 +65,7 @@ def compose(host: str, rows: Rows) -> HostState:
         "",
         host,
         tuple(_network(host, rows, rows.networks[name]) for name in sorted(rows.networks)),
-        tuple(_router(rows, rows.routers[name]) for name in sorted(_used(rows))),
+        tuple(_router(rows, rows.routers[name]) for name in sorted(_routers_with_ports(rows))),
         tuple(_group(rows, rows.groups[name]) for name in sorted(rows.groups)),
         {name: tuple(sorted(rows.members[name])) for name in sorted(rows.members)},
     )
@@ -74,7 +74,7 @@ def compose(host: str, rows: Rows) -> HostState:
     return msgspec.structs.replace(state, version=digest)
 
 
-def _used(rows: Rows) -> set[str]:
+def _routers_with_ports(rows: Rows) -> set[str]:
     """Return the IDs of routers with a port. Other routers need nothing on a host."""
     return rows.routers.keys() & {port["device_id"] for port in rows.ports.values()}
 
@@ -160,7 +160,7 @@ def _port(rows: Rows, row: Row) -> Port:
     )
 
 
-def _leg(rows: Rows, row: Row) -> RouterPort:
+def _router_port(rows: Rows, row: Row) -> RouterPort:
     choices = rows.addresses.get(row["id"], ())
     cidrs = [rows.subnets[fixed_ip.subnet_id]["cidr"] for fixed_ip in choices]
     lengths = [ipaddress.ip_network(cidr).prefixlen for cidr in cidrs]
@@ -191,13 +191,13 @@ def _router(rows: Rows, row: Row) -> Router:
     return Router(
         id=row["id"],
         up=row["admin_state_up"],
-        ports=tuple(_leg(rows, port) for port in legs if port["device_owner"] == INTERFACE),
-        gateway=None if outer is None else _leg(rows, outer),
+        ports=tuple(_router_port(rows, port) for port in legs if port["device_owner"] == INTERFACE),
+        gateway=None if outer is None else _router_port(rows, outer),
         gateway_addresses=tuple(hops),
         translate=row["enable_snat"],
         routes=_routes(row["routes"]),
         floating=tuple(
-            FloatingAddress(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
+            FloatingIp(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
             for entry in sorted(rows.floating, key=lambda candidate: str(candidate["id"]))
             if entry["router_id"] == row["id"] and entry["fixed_ip_address"]
         ),

@@ -45,7 +45,7 @@ class HostSnapshot(NamedTuple):
     held: frozenset[str]
 
 
-async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
+async def build_snapshot(db: Connection, service: Service, name: str) -> HostSnapshot:
     """Build the current desired state of a host.
 
     A dependency on a network covers everything on it. A router covers everything routed through it,
@@ -61,7 +61,7 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
             await db.execute(sa.select(PORTS.c.network_id).distinct().where(here))
         ).scalars()
     }
-    carried = await networks_of.carried(db)
+    carried = await networks_of.get_physical_mtus(db)
     networks = {
         key: {**row, "mtu": networks_of.mtu_of(row, carried)}
         for key, row in (
@@ -70,14 +70,14 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
     }
     subnets = await _by_id(db, network.subnet, network.subnet.c.network_id.in_(network_ids))
     all_ports = await _by_id(db, PORTS, PORTS.c.network_id.in_(network_ids))
-    members = await ports.groups_of(db, all_ports)
+    members = await ports.get_group_ids(db, all_ports)
     local_groups = {
         group
         for port_row in all_ports.values()
         if port_row["host"] == name
         for group in members.get(port_row["id"], ())
     }
-    rules = await security_groups.rules_of(db, sorted(local_groups))
+    rules = await security_groups.get_rules(db, sorted(local_groups))
     remote = {rule["remote_group_id"] for group_rules in rules.values() for rule in group_rules} - {
         None
     }
@@ -93,14 +93,14 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
     lists.update(
         {group_id: () for group_id, row in address_groups.items() if group_id not in lists and row}
     )
-    has = await sent_state.of_host(db, name)
+    has = await sent_state.load_for_host(db, name)
     state = compose(
         name,
         Rows(
             networks=networks,
             subnets=subnets,
             ports=all_ports,
-            addresses=await ports.addresses_of(db, all_ports),
+            addresses=await ports.get_addresses(db, all_ports),
             port_groups=members,
             routers=routers,
             floating=floating,
@@ -116,7 +116,7 @@ async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
                 for row in await rows.fetch_all(db, sa.select(HOSTS))
             },
             held=has,
-            keepers=await sent_state.keepers(db),
+            keepers=await sent_state.retaining_hosts(db),
         ),
     )
     dependencies = frozenset(
@@ -194,7 +194,9 @@ def _columns(report: HostReport, now_us: int) -> Row:
     }
 
 
-async def is_news(db: Connection, service: Service, name: str, report: HostReport) -> bool:
+async def must_store_report(
+    db: Connection, service: Service, name: str, report: HostReport
+) -> bool:
     """Return True if a report must be stored because it differs or the last is old.
 
     Storing a report also reschedules routers that need a host.
@@ -226,15 +228,15 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     changed = before is None or any(
         before[column] != columns[column] for column in ("tunnel_address", "mtus")
     )
-    moved = await _move_lost(db, service)
+    moved = await _reschedule_routers(db, service)
     if report.version:  # A report without a version only registers the agent.
         await quarantine.release(db, service.told, name, report)
-        await sent_state.forget(db, service.told, name, report)
+        await sent_state.purge_removed(db, service.told, name, report)
         if columns["retained"] != (before["retained"] if before else {}):
             await service.changes.add(
                 db, {retained.network_id for retained in report.kept.values()} | {name}
             )
-        await quarantine.hold(db, name, report.kept)
+        await quarantine.add_retained(db, name, report.kept)
         previous_ids = {*before["ports"], *before["routers"]} if before else set()
         if (
             {*report.ports, *report.routers}
@@ -264,10 +266,10 @@ async def _add_agents(db: Connection, service: Service, name: str) -> None:
         await rows.insert(db, host.agent, row)
 
 
-async def _move_lost(db: Connection, service: Service) -> bool:
+async def _reschedule_routers(db: Connection, service: Service) -> bool:
     """Reschedule routers that lack a live host. Return True if any router moved."""
     moved = False
-    for row in await agent_scheduler.lost_routers(db, service):
+    for row in await agent_scheduler.unhosted_routers(db, service):
         hosts = await agent_scheduler.routing_hosts(db, service)
         if hosts:
             await agent_scheduler.assign_router(db, row, hosts[0])
@@ -285,13 +287,13 @@ async def _set_statuses(db: Connection, service: Service, name: str, report: Hos
     active_routers = {row["id"] for row in router_rows if row["id"] in report.routers}
     for row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
         was_sent = service.told.may_know(name, report.version, row["id"])
-        wired = was_sent and _wired(row, report, active_routers)
+        wired = was_sent and _is_wired(row, report, active_routers)
         event = (PortEvent.WIRED if wired else PortEvent.UNWIRED).value
         if row["status"] in event.sources:
             await rows.transition(db, PORTS, row["id"], event, {})
 
 
-def _wired(row: Row, report: HostReport, routers: set[str]) -> bool:
+def _is_wired(row: Row, report: HostReport, routers: set[str]) -> bool:
     if row["id"] in report.ports:
         return True
     if row["device_owner"] in {ports.INTERFACE, ports.GATEWAY}:
@@ -309,7 +311,7 @@ async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
         {
             **row,
             "_host": hosts[row["host"]],
-            "_alive": agent_scheduler.alive(service, hosts[row["host"]]),
+            "_alive": agent_scheduler.is_alive(service, hosts[row["host"]]),
         }
         for row in await rows.fetch_all(db, statement)
         if row["host"] in hosts

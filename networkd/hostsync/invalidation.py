@@ -1,6 +1,6 @@
 """Notification of hosts about changes to their desired state.
 
-Only hosts whose state depends on a changed resource are woken (see `networkd.hostsync.hosts.look`).
+Only hosts whose state depends on a changed resource are woken (see `networkd.hostsync.hosts.build_snapshot`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Column = sa.Column[Any]
 Query = sa.Select[Any]
 
 
-def _of(*columns: Column, by: Column | None = None) -> Iterable[Query]:
+def _select_columns(*columns: Column, by: Column | None = None) -> Iterable[Query]:
     """Return one query per column, selecting rows by ID or by the column `by`."""
     return [
         sa.select(column).where((column.table.c.id if by is None else by).in_(NAMES))
@@ -40,32 +40,34 @@ def _groups_on(networks: Query) -> Query:
     return groups.where(PORTS.c.network_id.in_(networks))
 
 
-HOMES = sa.select(SUBNETS.c.network_id).where(SUBNETS.c.id.in_(NAMES))
+SUBNET_NETWORKS = sa.select(SUBNETS.c.network_id).where(SUBNETS.c.id.in_(NAMES))
 PARENTS = sa.select(FORWARDINGS.c.floatingip_id).where(FORWARDINGS.c.id.in_(NAMES))
 # Queries for the dependency IDs that a change affects, by API resource type. They are built once,
 # because building takes longer than executing them.
-KNOWN: Mapping[str, sa.CompoundSelect[Any]] = {
+AFFECTED_QUERIES: Mapping[str, sa.CompoundSelect[Any]] = {
     kind: sa.union(*queries)
     for kind, queries in {
-        "network": _of(network.network.c.id),
+        "network": _select_columns(network.network.c.id),
         # Ports may get automatic addresses in the subnet, which changes their groups' member
         # addresses.
-        "subnet": [HOMES, _groups_on(HOMES)],
+        "subnet": [SUBNET_NETWORKS, _groups_on(SUBNET_NETWORKS)],
         # A port's addresses affect its network and every rule that references one of its groups.
         "port": [
-            *_of(PORTS.c.network_id, PORTS.c.host),
-            *_of(MEMBERS.c.group_id, by=MEMBERS.c.port_id),
+            *_select_columns(PORTS.c.network_id, PORTS.c.host),
+            *_select_columns(MEMBERS.c.group_id, by=MEMBERS.c.port_id),
         ],
         # The other hosts on a router's networks need to know where its ports are.
         "router": [
-            *_of(router.router.c.id, router.router.c.host),
-            *_of(PORTS.c.network_id, by=PORTS.c.device_id),
+            *_select_columns(router.router.c.id, router.router.c.host),
+            *_select_columns(PORTS.c.network_id, by=PORTS.c.device_id),
         ],
-        "floatingip": _of(FLOATING.c.floating_network_id, FLOATING.c.router_id),
+        "floatingip": _select_columns(FLOATING.c.floating_network_id, FLOATING.c.router_id),
         "port_forwarding": [sa.select(FLOATING.c.router_id).where(FLOATING.c.id.in_(PARENTS))],
-        "security_group": _of(security_group.security_group.c.id),
-        "security_group_rule": _of(security_group.security_group_rule.c.security_group_id),
-        "address_group": _of(security_group.address_group.c.id),
+        "security_group": _select_columns(security_group.security_group.c.id),
+        "security_group_rule": _select_columns(
+            security_group.security_group_rule.c.security_group_id
+        ),
+        "address_group": _select_columns(security_group.address_group.c.id),
     }.items()
 }
 UNKNOWN = frozenset({"subnetpool"})
@@ -74,7 +76,7 @@ UNKNOWN = frozenset({"subnetpool"})
 async def _affected_ids(db: Connection, kind: str, names: Sequence[str]) -> set[str]:
     if kind in UNKNOWN:
         return set()
-    result = await db.execute(KNOWN[kind], {"names": list(names)})
+    result = await db.execute(AFFECTED_QUERIES[kind], {"names": list(names)})
     return {str(affected_id) for affected_id in result.scalars() if affected_id}
 
 
@@ -86,10 +88,10 @@ async def changing(db: Connection, service: Service, kind: str, *names: str) -> 
     """
     before = await _affected_ids(db, kind, names)
     yield
-    await tell(db, service, kind, *names, before=before)
+    await notify_hosts(db, service, kind, *names, before=before)
 
 
-async def tell(
+async def notify_hosts(
     db: Connection, service: Service, kind: str, *names: str, before: set[str] | None = None
 ) -> None:
     """Notify hosts that resources were created or changed.

@@ -25,7 +25,7 @@ async def _sent_ids(db: Connection, name: str) -> set[str]:
     return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
 
-async def of_host(db: Connection, name: str) -> frozenset[str]:
+async def load_for_host(db: Connection, name: str) -> frozenset[str]:
     """Return the ports and routers that were sent to a host.
 
     This includes those that the host reported although they are bound elsewhere.
@@ -34,18 +34,20 @@ async def of_host(db: Connection, name: str) -> frozenset[str]:
     reported_ids = (await db.execute(reported)).one_or_none() or ((), ())
     return frozenset(
         await _sent_ids(db, name)
-        | await _elsewhere(db, port.port, name, reported_ids[0])
-        | await _elsewhere(db, router.router, name, reported_ids[1])
+        | await _bound_elsewhere(db, port.port, name, reported_ids[0])
+        | await _bound_elsewhere(db, router.router, name, reported_ids[1])
     )
 
 
-async def _elsewhere(db: Connection, table: sa.Table, name: str, ids: Iterable[str]) -> set[str]:
+async def _bound_elsewhere(
+    db: Connection, table: sa.Table, name: str, ids: Iterable[str]
+) -> set[str]:
     """Return the IDs that exist in `table` but are not bound to this host."""
     statement = sa.select(table.c.id).where(table.c.id.in_(list(ids)), table.c.host != name)
     return {str(resource_id) for resource_id in (await db.execute(statement)).scalars()}
 
 
-async def keepers(db: Connection) -> dict[str, set[str]]:
+async def retaining_hosts(db: Connection) -> dict[str, set[str]]:
     """Return the hosts that retain guest ports unknown to the API, by network."""
     by_network: dict[str, set[str]] = {}
     for name, retained in (
@@ -56,7 +58,7 @@ async def keepers(db: Connection) -> dict[str, set[str]]:
     return by_network
 
 
-async def remember(db: Connection, name: str, ids: Collection[str]) -> None:
+async def record_sent(db: Connection, name: str, ids: Collection[str]) -> None:
     """Record ports and routers that are about to be sent to a host."""
     fresh = sorted(set(ids) - await _sent_ids(db, name))
     await rows.insert_all(
@@ -64,7 +66,7 @@ async def remember(db: Connection, name: str, ids: Collection[str]) -> None:
     )
 
 
-async def forget(
+async def purge_removed(
     db: Connection, sent_versions: SentVersions, name: str, report: HostReport
 ) -> None:
     """Delete the records of removed resources once a host has applied its last state."""

@@ -1,6 +1,6 @@
 """Address allocation for ports, and validation of subnet ranges. Pure.
 
-A subnet is modelled as a `Space`: a network, its allocation pools, and whether hosts autoconfigure
+A subnet is modelled as a `AddressSpace`: a network, its allocation pools, and whether hosts autoconfigure
 their addresses. Autoconfiguration is SLAAC (RFC 4862), which combines the prefix with the modified
 EUI-64 of the MAC. Addresses are chosen inside the transaction that stores them, so no two ports get
 the same one.
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from networkd.converters import Ip, Net
-from networkd.fault import NetworkFault, bad, in_use, invalid
+from networkd.fault import NetworkFault, bad_request, in_use, invalid
 
 AUTOMATIC_MODES = frozenset({"slaac", "dhcpv6-stateless"})
 ROUTER_OWNERS = frozenset({"network:router_interface"})
@@ -24,7 +24,7 @@ SLAAC_PREFIX = 64
 Range = tuple[int, int]  # First and last address, as integers.
 
 
-class Space(NamedTuple):
+class AddressSpace(NamedTuple):
     """The properties of a subnet that matter for address allocation."""
 
     id: str
@@ -34,7 +34,7 @@ class Space(NamedTuple):
     service_types: tuple[str, ...] = ()
 
 
-class Choice(NamedTuple):
+class FixedIp(NamedTuple):
     """An address allocated in a subnet."""
 
     subnet_id: str
@@ -51,11 +51,11 @@ class AddressRequest(NamedTuple):
     network_id: str
     mac: str
     owner: str = ""
-    own: tuple[Choice, ...] = ()
+    own: tuple[FixedIp, ...] = ()
     port_id: str = ""
 
 
-Taken = Mapping[str, set[int]]
+UsedAddresses = Mapping[str, set[int]]
 
 
 def number(text: str) -> int:
@@ -63,15 +63,15 @@ def number(text: str) -> int:
     return int(ipaddress.ip_address(text))
 
 
-def written(value: int, net: Net) -> str:
+def format_address(value: int, net: Net) -> str:
     """Format an integer as an address of the network's IP version."""
     kind = ipaddress.IPv4Address if net.version == 4 else ipaddress.IPv6Address
     return str(kind(value))
 
 
-def space_of(subnet: Mapping[str, Any]) -> Space:
-    """Convert a subnet row to a `Space`."""
-    return Space(
+def space_of(subnet: Mapping[str, Any]) -> AddressSpace:
+    """Convert a subnet row to a `AddressSpace`."""
+    return AddressSpace(
         subnet["id"],
         ipaddress.ip_network(subnet["cidr"]),
         tuple((number(pool["start"]), number(pool["end"])) for pool in subnet["allocation_pools"]),
@@ -108,7 +108,7 @@ def hosts_of(net: Net) -> Range:
 
 def default_gateway(net: Net) -> str | None:
     """Return the first host address, or None if the network is too small for a gateway."""
-    return written(hosts_of(net)[0], net) if net.num_addresses > 2 else None
+    return format_address(hosts_of(net)[0], net) if net.num_addresses > 2 else None
 
 
 def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
@@ -119,7 +119,7 @@ def default_pools(net: Net, gateway: str | None) -> list[dict[str, str]]:
         middle = number(gateway)
         ranges = [(first, middle - 1), (middle + 1, last)]
     return [
-        {"start": written(low, net), "end": written(high, net)}
+        {"start": format_address(low, net), "end": format_address(high, net)}
         for low, high in ranges
         if low <= high
     ]
@@ -139,9 +139,11 @@ def check_pools(
         start, end = ipaddress.ip_address(pool["start"]), ipaddress.ip_address(pool["end"])
         pool_text = f"{start}-{end}"
         if start.version != net.version or end.version != net.version or int(start) > int(end):
-            raise bad(f"The allocation pool {pool_text} is not valid.", "InvalidAllocationPool")
+            raise bad_request(
+                f"The allocation pool {pool_text} is not valid.", "InvalidAllocationPool"
+            )
         if not (is_host(net, int(start)) and is_host(net, int(end))):
-            raise bad(
+            raise bad_request(
                 f"The allocation pool {pool_text} spans beyond the subnet cidr {net}.",
                 "OutOfBoundsAllocationPool",
             )
@@ -157,10 +159,13 @@ def check_pools(
             raise in_use(
                 "OverlappingAllocationPools",
                 "Found overlapping allocation pools: "
-                f"{written(before[0], net)}-{written(before[1], net)} "
-                f"{written(after[0], net)}-{written(after[1], net)} for subnet {net}.",
+                f"{format_address(before[0], net)}-{format_address(before[1], net)} "
+                f"{format_address(after[0], net)}-{format_address(after[1], net)} for subnet {net}.",
             )
-    return [{"start": written(low, net), "end": written(high, net)} for low, high in ranges]
+    return [
+        {"start": format_address(low, net), "end": format_address(high, net)}
+        for low, high in ranges
+    ]
 
 
 def overlap(net: Net, others: Iterable[Net]) -> Net | None:
@@ -170,7 +175,7 @@ def overlap(net: Net, others: Iterable[Net]) -> Net | None:
     )
 
 
-def free(space: Space, used: set[int]) -> int | None:
+def first_free_address(space: AddressSpace, used: set[int]) -> int | None:
     """Return the lowest unused address in the allocation pools, or None."""
     for first, last in space.pools:
         value = first
@@ -181,17 +186,17 @@ def free(space: Space, used: set[int]) -> int | None:
     return None
 
 
-def suits(space: Space, owner: str) -> bool:
+def matches_service_type(space: AddressSpace, owner: str) -> bool:
     """Return True if a subnet's service types allow automatic allocation to an owner."""
     return not space.service_types or any(owner.startswith(kind) for kind in space.service_types)
 
 
 def allocate(
-    spaces: Sequence[Space],
-    allocated: Taken,
+    spaces: Sequence[AddressSpace],
+    allocated: UsedAddresses,
     requested: Sequence[Mapping[str, str]] | None,
     request: AddressRequest,
-) -> list[Choice]:
+) -> list[FixedIp]:
     """Allocate the addresses of a port.
 
     `requested` is the port's `fixed_ips`. If it is None, one address of each IP version is chosen.
@@ -205,24 +210,24 @@ def allocate(
 
 
 def allocate_all(
-    spaces: Sequence[Space],
-    allocated: Taken,
+    spaces: Sequence[AddressSpace],
+    allocated: UsedAddresses,
     wishes: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
-) -> list[list[Choice]]:
+) -> list[list[FixedIp]]:
     """Allocate addresses for several ports that are created together. See `allocate`."""
     used = {space.id: set(allocated.get(space.id, ())) for space in spaces}
     return [_allocated(spaces, used, requested, request) for request, requested in wishes]
 
 
 def _allocated(
-    spaces: Sequence[Space],
+    spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
     requested: Sequence[Mapping[str, str]] | None,
     request: AddressRequest,
-) -> list[Choice]:
+) -> list[FixedIp]:
     for choice in request.own:
         used.get(choice.subnet_id, set()).discard(number(choice.address))
-    chosen: list[Choice] = []
+    chosen: list[FixedIp] = []
     if requested is None:
         chosen += _automatic(spaces, used, request)
     else:
@@ -232,14 +237,18 @@ def _allocated(
     if request.owner not in ROUTER_OWNERS:
         chosen_subnets = {choice.subnet_id for choice in chosen}
         for space in spaces:
-            if space.automatic and space.id not in chosen_subnets and suits(space, request.owner):
-                chosen.append(_take(space, used, eui64(space.net, request.mac), request))
+            if (
+                space.automatic
+                and space.id not in chosen_subnets
+                and matches_service_type(space, request.owner)
+            ):
+                chosen.append(_reserve(space, used, eui64(space.net, request.mac), request))
     return chosen
 
 
 def _automatic(
-    spaces: Sequence[Space], used: dict[str, set[int]], request: AddressRequest
-) -> list[Choice]:
+    spaces: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
+) -> list[FixedIp]:
     chosen = []
     for version in (4, 6):
         fitting = [
@@ -247,7 +256,7 @@ def _automatic(
             for space in spaces
             if space.net.version == version
             and (not space.automatic or request.owner in ROUTER_OWNERS)
-            and suits(space, request.owner)
+            and matches_service_type(space, request.owner)
         ]
         # Prefer a subnet whose service types name the owner over unrestricted subnets.
         fitting.sort(key=lambda space: not space.service_types)
@@ -257,16 +266,16 @@ def _automatic(
 
 
 def _from_pools(
-    fitting: Sequence[Space], used: dict[str, set[int]], request: AddressRequest
-) -> Choice:
+    fitting: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
+) -> FixedIp:
     for space in fitting:
         for current in request.own:
             value = number(current.address)
             if current.subnet_id == space.id and value not in used[space.id]:
-                return _take(space, used, value, request)
-        lowest_free = free(space, used[space.id])
+                return _reserve(space, used, value, request)
+        lowest_free = first_free_address(space, used[space.id])
         if lowest_free is not None:
-            return _take(space, used, lowest_free, request)
+            return _reserve(space, used, lowest_free, request)
     raise NetworkFault(
         409,
         "IpAddressGenerationFailure",
@@ -275,11 +284,11 @@ def _from_pools(
 
 
 def _requested(
-    spaces: Sequence[Space],
+    spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
     item: Mapping[str, str],
     request: AddressRequest,
-) -> Choice:
+) -> FixedIp:
     text = item.get("ip_address")
     if "subnet_id" in item:
         target_space = next((space for space in spaces if space.id == item["subnet_id"]), None)
@@ -292,7 +301,7 @@ def _requested(
         address = ipaddress.ip_address(text)
         target_space = next((space for space in spaces if address in space.net), None)
         if target_space is None:
-            raise bad(
+            raise bad_request(
                 f"IP address {text} is not a valid IP for any of the subnets on the specified "
                 "network.",
                 "InvalidIpForNetwork",
@@ -302,16 +311,16 @@ def _requested(
     if text is not None:
         return _explicit(target_space, used, text, request)
     if target_space.automatic and request.owner not in ROUTER_OWNERS:
-        return _take(target_space, used, eui64(target_space.net, request.mac), request)
+        return _reserve(target_space, used, eui64(target_space.net, request.mac), request)
     return _from_pools([target_space], used, request)
 
 
 def _explicit(
-    space: Space, used: dict[str, set[int]], text: str, request: AddressRequest
-) -> Choice:
+    space: AddressSpace, used: dict[str, set[int]], text: str, request: AddressRequest
+) -> FixedIp:
     address: Ip = ipaddress.ip_address(text)
     if address not in space.net or not is_host(space.net, int(address)):
-        raise bad(
+        raise bad_request(
             f"IP address {text} is not a valid IP for the specified subnet.", "InvalidIpForSubnet"
         )
     is_eui64 = int(address) == eui64(space.net, request.mac)
@@ -320,11 +329,13 @@ def _explicit(
             f"IPv6 address {text} can not be directly assigned to a port on subnet {space.id} "
             "since the subnet is configured for automatic addresses."
         )
-    return _take(space, used, int(address), request)
+    return _reserve(space, used, int(address), request)
 
 
-def _take(space: Space, used: dict[str, set[int]], value: int, request: AddressRequest) -> Choice:
-    text = written(value, space.net)
+def _reserve(
+    space: AddressSpace, used: dict[str, set[int]], value: int, request: AddressRequest
+) -> FixedIp:
+    text = format_address(value, space.net)
     if value in used[space.id]:
         raise in_use(
             "IpAddressInUse",
@@ -332,7 +343,7 @@ def _take(space: Space, used: dict[str, set[int]], value: int, request: AddressR
             f"{text} is in use.",
         )
     used[space.id].add(value)
-    return Choice(space.id, text)
+    return FixedIp(space.id, text)
 
 
 def compacted(prefixes: Iterable[str]) -> list[str]:
@@ -341,7 +352,7 @@ def compacted(prefixes: Iterable[str]) -> list[str]:
     return [str(net) for net in ipaddress.collapse_addresses(nets)]
 
 
-def cut(prefixes: Iterable[str], allocated: Iterable[str], length: int) -> str | None:
+def first_free_cidr(prefixes: Iterable[str], allocated: Iterable[str], length: int) -> str | None:
     """Return the lowest free CIDR of the given length within the prefixes, or None."""
     used_ranges = sorted(
         (int(net.network_address), int(net.broadcast_address))
@@ -358,11 +369,11 @@ def cut(prefixes: Iterable[str], allocated: Iterable[str], length: int) -> str |
             if high >= start and low <= start + size - 1:
                 start = -(-(high + 1) // size) * size
         if start + size - 1 <= last:
-            return f"{written(start, prefix)}/{length}"
+            return f"{format_address(start, prefix)}/{length}"
     return None
 
 
-def outside(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
+def first_uncovered(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
     """Return the first network that is not contained in any prefix, or None.
 
     The prefixes must not overlap (see `compacted`).
@@ -376,7 +387,7 @@ def outside(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
     return None
 
 
-def without(prefixes: Iterable[str], gone: Iterable[str]) -> list[str]:
+def subtract_prefixes(prefixes: Iterable[str], gone: Iterable[str]) -> list[str]:
     """Subtract `gone` from prefixes of one IP version and return the compacted rest."""
     cuts = sorted(map(_range, gone))
     rest: list[str] = []
@@ -394,7 +405,7 @@ def _between(first: int, last: int, net: Net) -> list[str]:
     """Return the prefixes that cover the addresses from `first` to `last`."""
     if first > last:
         return []
-    ends: list[Any] = [ipaddress.ip_address(written(value, net)) for value in (first, last)]
+    ends: list[Any] = [ipaddress.ip_address(format_address(value, net)) for value in (first, last)]
     return [str(prefix) for prefix in ipaddress.summarize_address_range(*ends)]
 
 

@@ -13,15 +13,15 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from networkd.ipam.addresses import Range, Space
+from networkd.ipam.addresses import AddressSpace, Range
 from networkd.tables import port
 
 TABLE = port.address
-READ_AT_ONCE = 100
+READ_BATCH_SIZE = 100
 
 
-async def taken_among(
-    db: Connection, spaces: Sequence[Space], addresses: Iterable[str]
+async def used_among(
+    db: Connection, spaces: Sequence[AddressSpace], addresses: Iterable[str]
 ) -> dict[str, set[int]]:
     """Return the subset of `addresses` that ports use, as integers by subnet ID."""
     by_subnet: dict[str, set[int]] = {space.id: set() for space in spaces}
@@ -36,7 +36,7 @@ async def taken_among(
     return by_subnet
 
 
-async def free_in(db: Connection, space: Space, count: int) -> tuple[Range, ...]:
+async def free_in(db: Connection, space: AddressSpace, count: int) -> tuple[Range, ...]:
     """Return ranges with at least the `count` lowest free addresses in a subnet's pools.
 
     If fewer are free, return all of them.
@@ -45,8 +45,8 @@ async def free_in(db: Connection, space: Space, count: int) -> tuple[Range, ...]
     for first, last in space.pools:
         low = first
         while low <= last and count > 0:
-            used = await _taken_from(db, space, low, last)
-            for value in [*used, last + 1] if len(used) < READ_AT_ONCE else used:
+            used = await _next_used_batch(db, space, low, last)
+            for value in [*used, last + 1] if len(used) < READ_BATCH_SIZE else used:
                 if value > low:
                     ranges.append((low, value - 1))
                     count -= value - low
@@ -56,14 +56,14 @@ async def free_in(db: Connection, space: Space, count: int) -> tuple[Range, ...]
     return tuple(ranges)
 
 
-async def _taken_from(db: Connection, space: Space, first: int, last: int) -> list[int]:
+async def _next_used_batch(db: Connection, space: AddressSpace, first: int, last: int) -> list[int]:
     """Return the next batch of used addresses in a range, in order."""
     statement = sa.select(TABLE.c.packed).where(*_between(space, first, last))
-    result = await db.execute(statement.order_by(TABLE.c.packed).limit(READ_AT_ONCE))
+    result = await db.execute(statement.order_by(TABLE.c.packed).limit(READ_BATCH_SIZE))
     return [int(packed, 16) for packed in result.scalars()]
 
 
-async def _first_free(db: Connection, space: Space, first: int, last: int) -> int:
+async def _first_free(db: Connection, space: AddressSpace, first: int, last: int) -> int:
     """Return the first free address in a range, or `last` + 1 if there is none.
 
     The binary search relies on a fully used range having as many rows as addresses.
@@ -78,7 +78,7 @@ async def _first_free(db: Connection, space: Space, first: int, last: int) -> in
     return first
 
 
-def _between(space: Space, first: int, last: int) -> Sequence[sa.ColumnElement[bool]]:
+def _between(space: AddressSpace, first: int, last: int) -> Sequence[sa.ColumnElement[bool]]:
     digits = space.net.max_prefixlen // 4
     low, high = f"{first:0{digits}x}", f"{last:0{digits}x}"
     return TABLE.c.subnet_id == space.id, TABLE.c.packed.between(low, high)

@@ -20,7 +20,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.contract import HostReport, RetainedPort
 from networkd.hostsync.sent_versions import SentVersions
-from networkd.ipam.addresses import Space, number
+from networkd.ipam.addresses import AddressSpace, number
 from networkd.tables import host, network, port, router
 
 TABLE = port.quarantine
@@ -31,7 +31,7 @@ Condition = sa.ColumnElement[bool]
 HELD = sa.select(
     ADDRESSES.c.subnet_id, ADDRESSES.c.address, ADDRESSES.c.port_id, HOSTS.c.host
 ).select_from(ADDRESSES)
-OF_PORTS = (
+PORT_ADDRESSES = (
     HELD.join(PORTS, PORTS.c.id == ADDRESSES.c.port_id)
     .join(HOSTS, HOSTS.c.host == PORTS.c.host)
     .join(SUBNETS, SUBNETS.c.id == ADDRESSES.c.subnet_id)
@@ -43,7 +43,7 @@ OF_PORTS = (
         | SUBNETS.c.gateway_ip.is_distinct_from(ADDRESSES.c.address),
     )
 )
-OF_FLOATING = (
+FLOATING_ADDRESSES = (
     HELD.join(FLOATING, FLOATING.c.floating_port_id == ADDRESSES.c.port_id)
     .join(ROUTERS, ROUTERS.c.id == FLOATING.c.router_id)
     .join(HOSTS, HOSTS.c.host == ROUTERS.c.host)
@@ -52,12 +52,12 @@ OF_FLOATING = (
 
 async def add_ports(db: Connection, *which: Condition) -> None:
     """Quarantine the matching port addresses, which are about to leave their hosts."""
-    await _add(db, OF_PORTS.where(*which))
+    await _add(db, PORT_ADDRESSES.where(*which))
 
 
 async def add_floating(db: Connection, *which: Condition) -> None:
     """Quarantine the matching floating IPs, which are about to leave their routers' hosts."""
-    await _add(db, OF_FLOATING.where(*which))
+    await _add(db, FLOATING_ADDRESSES.where(*which))
 
 
 async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
@@ -78,7 +78,7 @@ async def lift(db: Connection, holder: Row) -> None:
     await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], TABLE.c.host == holder["host"])
 
 
-async def hold(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
+async def add_retained(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
     """Quarantine the addresses of a host's retained ports, unless already allocated."""
     port_by_address = {
         (fixed_ip.subnet_id, fixed_ip.address): port_id
@@ -109,8 +109,8 @@ def _pairs(table: sa.Table, subnets: Collection[str]) -> sa.Select[Any]:
     return sa.select(*columns).where(table.c.subnet_id.in_(subnets))
 
 
-async def among(
-    db: Connection, spaces: Sequence[Space], exempt_ports: Collection[str]
+async def get_addresses(
+    db: Connection, spaces: Sequence[AddressSpace], exempt_ports: Collection[str]
 ) -> dict[str, set[int]]:
     """Return the quarantined addresses by subnet ID.
 

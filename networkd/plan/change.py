@@ -19,7 +19,7 @@ import msgspec
 from networkd.plan.plan import Table
 
 HOOK = re.compile(r"(type [^;]+;(?: policy \w+;)?)\s*(.*)")
-KEPT = re.compile(r"(.*?)\s*elements = \{ (.*) \};$")
+SET_ELEMENTS = re.compile(r"(.*?)\s*elements = \{ (.*) \};$")
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -74,7 +74,7 @@ def _parse_set(kind: str, name: str, rest: str) -> Part:
     if not rest.endswith("}"):
         raise ValueError(f"{kind} {name} is not terminated")
     rest = rest[:-1].strip()
-    inside = KEPT.fullmatch(rest)
+    inside = SET_ELEMENTS.fullmatch(rest)
     if inside is None:
         return Part(kind, name, rest)
     pairs = (element.partition(" : ") for element in inside[2].split(", "))

@@ -77,7 +77,7 @@ def _map(name: str, kind: str, elements: Iterable[str]) -> str:
     return f"map {name} {{ type {kind} : verdict; {inside}}}"
 
 
-def _free(number: int, payer: int) -> list[str]:
+def _unsecured_port_chains(number: int, payer: int) -> list[str]:
     """Return the chains that mark the connections of a port without port security.
 
     For other ports, the security group rules set the mark.
@@ -117,7 +117,7 @@ def table(
     routers = {
         key: f"{project} {projects.get(network, '')}" for key, (project, network) in legs.items()
     }
-    payers = names.numbered({*guests.values(), *routers.values(), *bridges.values()})
+    payers = names.assign_numbers({*guests.values(), *routers.values(), *bridges.values()})
     lines: list[str] = []
     began, spoken_to = [], []
     for number in sorted(payers.values()):
@@ -125,7 +125,7 @@ def table(
     for port_id, port in sorted(ports.items()):
         number, payer = numbers[port_id], payers[guests[port_id]]
         if not port.guarded:
-            lines += _free(number, payer)
+            lines += _unsecured_port_chains(number, payer)
         first, second = (f"c_{payer}",) * 2 if port.guarded else (f"b_{number}", f"s_{number}")
         began.append(f"{number << 16:#010x} : goto {first}")
         spoken_to.append(f"{number:#010x} : goto {second}")

@@ -21,10 +21,12 @@ LEASE_S = 86_400
 ROUTED = "network:router_interface"  # The `device_owner` of a router interface.
 METADATA = "169.254.169.254/32"
 ANY = {4: "0.0.0.0/0", 6: "::/0"}
-BY_DHCP = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
+DHCPV6_MODES = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
 # Names that browsers, tunnel clients, cloud-init and other software look up and trust
 # automatically.
-ASKED_FOR = frozenset({"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"})
+RESERVED_HOST_NAMES = frozenset(
+    {"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"}
+)
 NONE = "0.0.0.0"  # noqa: S104 - of a name server: there shall be none
 
 
@@ -68,7 +70,7 @@ def host_names(network: Network) -> dict[str, str]:
     shared network, one tenant therefore cannot impersonate another.
 
     Names generated from addresses cannot be claimed. Only the network's owner may use fully
-    qualified names and the names in `ASKED_FOR`. A claim includes the name's first label, because
+    qualified names and the names in `RESERVED_HOST_NAMES`. A claim includes the name's first label, because
     DHCP also answers for it.
     """
     generated = {
@@ -85,7 +87,7 @@ def host_names(network: Network) -> dict[str, str]:
         name = port.hostname.lower()
         project = port.project_id or port.id
         claimed = {name.removesuffix("."), name.partition(".")[0]}
-        reserved = name.endswith(".") or not ASKED_FOR.isdisjoint(claimed)
+        reserved = name.endswith(".") or not RESERVED_HOST_NAMES.isdisjoint(claimed)
         refused = not generated.isdisjoint(claimed) or (reserved and foreign(port))
         if not refused and all(
             project_by_name.get(claimed_name, project) == project for claimed_name in claimed
@@ -95,16 +97,16 @@ def host_names(network: Network) -> dict[str, str]:
     return granted
 
 
-def assigns(subnet: Subnet) -> bool:
+def assigns_addresses(subnet: Subnet) -> bool:
     """Return True if DHCP assigns the addresses of a subnet."""
     if subnet.ip_version == 4:
         return subnet.dhcp
     return subnet.dhcp and subnet.ipv6_address_mode == "dhcpv6-stateful"
 
 
-def answers(subnet: Subnet) -> bool:
+def serves_subnet(subnet: Subnet) -> bool:
     """Return True if DHCP answers on a subnet, with addresses or only with options."""
-    return subnet.dhcp and (subnet.ip_version == 4 or subnet.ipv6_address_mode in BY_DHCP)
+    return subnet.dhcp and (subnet.ip_version == 4 or subnet.ipv6_address_mode in DHCPV6_MODES)
 
 
 def dhcp_addresses(network: Network) -> dict[str, str]:
@@ -117,17 +119,19 @@ def dhcp_addresses(network: Network) -> dict[str, str]:
     return {}
 
 
-def served(network: Network) -> list[Subnet]:
+def served_subnets(network: Network) -> list[Subnet]:
     """Return the subnets that this host's dnsmasq serves."""
     server_addresses = dhcp_addresses(network)
     return [
-        subnet for subnet in network.subnets if answers(subnet) and subnet.id in server_addresses
+        subnet
+        for subnet in network.subnets
+        if serves_subnet(subnet) and subnet.id in server_addresses
     ]
 
 
 def ranges(network: Network) -> Iterator[str]:
     """Yield `dhcp-range` lines for the served subnets, with static leases only."""
-    for subnet in served(network):
+    for subnet in served_subnets(network):
         parsed = ip_network(subnet.cidr)
         start = f"dhcp-range=set:{tag(subnet.id)}"
         if parsed.version == 4:
@@ -147,7 +151,7 @@ def ranges(network: Network) -> Iterator[str]:
 
 def host_lines(network: Network, port: Port, dns_name: str) -> Iterator[str]:
     """Yield the static lease lines of one port."""
-    subnets = {subnet.id: subnet for subnet in served(network) if assigns(subnet)}
+    subnets = {subnet.id: subnet for subnet in served_subnets(network) if assigns_addresses(subnet)}
     for fixed_ip in port.addresses:
         subnet = subnets.get(fixed_ip.subnet_id)
         if subnet is None:
@@ -181,7 +185,7 @@ def port_options(port: Port) -> tuple[list[str], str]:
     return lines, "; ".join(wrong)
 
 
-def _four(subnet: Subnet, server_address: str) -> Iterator[str]:
+def _ipv4_options(subnet: Subnet, server_address: str) -> Iterator[str]:
     mark = f"tag:{tag(subnet.id)}"
     gateway = values.address(subnet.gateway) if subnet.gateway else ""
     yield f"{mark},option:router,{gateway}" if gateway else f"{mark},option:router"
@@ -205,7 +209,7 @@ def _four(subnet: Subnet, server_address: str) -> Iterator[str]:
     yield f"{mark},249,{text}"
 
 
-def _six(subnet: Subnet, server_address: str) -> Iterator[str]:
+def _ipv6_options(subnet: Subnet, server_address: str) -> Iterator[str]:
     servers = [values.address(server) for server in subnet.nameservers] or [server_address]
     yield f"tag:{tag(subnet.id)},option6:dns-server,{','.join(f'[{server}]' for server in servers)}"
     yield f"tag:{tag(subnet.id)},option6:domain-search,{DOMAIN}"
@@ -214,8 +218,8 @@ def _six(subnet: Subnet, server_address: str) -> Iterator[str]:
 def check(subnet: Subnet) -> None:
     """Raise ValueError if a subnet's settings cannot be written as DHCP options."""
     values.cidr(subnet.cidr)
-    if answers(subnet):
-        for _ in (_four if subnet.ip_version == 4 else _six)(subnet, ""):
+    if serves_subnet(subnet):
+        for _ in (_ipv4_options if subnet.ip_version == 4 else _ipv6_options)(subnet, ""):
             pass
 
 
@@ -225,8 +229,10 @@ def subnet_options(network: Network) -> Iterator[str]:
     As in Neutron, the name server 0.0.0.0 means no name server.
     """
     server_addresses = dhcp_addresses(network)
-    for subnet in served(network):
-        yield from (_four if subnet.ip_version == 4 else _six)(subnet, server_addresses[subnet.id])
+    for subnet in served_subnets(network):
+        yield from (_ipv4_options if subnet.ip_version == 4 else _ipv6_options)(
+            subnet, server_addresses[subnet.id]
+        )
 
 
 def upstream(network: Network, name_servers: Iterable[str]) -> Iterator[str]:
@@ -282,7 +288,7 @@ def service(
             # Do not use `set:` in the hosts file, because dnsmasq 2.90 then crashes on reload.
             marks.append(f"dhcp-mac=set:{tag(port.id)},{values.mac(port.mac)}")
     config = (
-        f"interface={names.inner(network.dhcp_port)}",
+        f"interface={names.namespace_veth(network.dhcp_port)}",
         f"domain={DOMAIN}",
         # Answer that unlisted names do not exist, instead of refusing the query. This also covers
         # the other IP version.

@@ -14,12 +14,12 @@ from ipaddress import ip_interface
 import msgspec
 
 from networkd.plan import names
-from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Path, Space, Table
+from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Namespace, Path, Table
 from networkd.plan.step import (
     AddAddress,
     AddFlood,
     AddLink,
-    AddSpace,
+    AddNamespace,
     RemoveAddress,
     RemoveFlood,
     RemoveLink,
@@ -50,17 +50,17 @@ class ObservedNamespace(msgspec.Struct, frozen=True):
     loaded: tuple[Table, ...] = ()
 
 
-NOTHING = ObservedNamespace(links={"lo": Link("lo", "", 65_536, up=False)})
+EMPTY_NAMESPACE = ObservedNamespace(links={"lo": Link("lo", "", 65_536, up=False)})
 
 
-def is_ours(name: str, space: str, host_space: str) -> bool:
+def is_managed_link(name: str, space: str, host_space: str) -> bool:
     """Return True if the agent created the interface with this name."""
     if space == MACHINE:
         return name.startswith(f"rs{names.mark(host_space)}")
     return name.startswith(names.KINDS)
 
 
-def alike(desired: Link, observed: Link) -> bool:
+def can_update_in_place(desired: Link, observed: Link) -> bool:
     """Return True if an interface can be updated in place instead of recreated."""
     if desired.kind != observed.kind:
         return False
@@ -71,18 +71,20 @@ def _tunnel(link: Link) -> tuple[object, ...]:
     return link.number, link.local, link.port, link.device
 
 
-def _links(desired: Space, observed: ObservedNamespace, host_space: str) -> Iterator[Step]:
+def _links(desired: Namespace, observed: ObservedNamespace, host_space: str) -> Iterator[Step]:
     for name, link in sorted(observed.links.items()):
-        if name not in desired.links and is_ours(name, desired.name, host_space):
+        if name not in desired.links and is_managed_link(name, desired.name, host_space):
             yield RemoveLink(desired.name, name, desired.owner)
-        elif name in desired.links and not alike(desired.links[name], link):
+        elif name in desired.links and not can_update_in_place(desired.links[name], link):
             yield RemoveLink(desired.name, name, desired.links[name].owner)
 
 
-def _added_links(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _added_links(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     for name, link in desired.links.items():
         made_here = link.kind != "veth" or link.peer
-        if made_here and (name not in observed.links or not alike(link, observed.links[name])):
+        if made_here and (
+            name not in observed.links or not can_update_in_place(link, observed.links[name])
+        ):
             yield AddLink(desired.name, link, link.owner)
 
 
@@ -99,19 +101,21 @@ def _change(space: str, link: Link, observed: Link | None) -> SetLink | None:
     return SetLink(space, link.name, link.owner, mtu=mtu, mac=mac, master=master, up=up)
 
 
-def _changes(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _changes(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     if not observed.links.get("lo", Link("lo", "", 0)).up:
         yield SetLink(desired.name, "lo", desired.owner, up=True)
     for name, link in desired.links.items():
         existing = observed.links.get(name)
         change = _change(
-            desired.name, link, existing if existing and alike(link, existing) else None
+            desired.name,
+            link,
+            existing if existing and can_update_in_place(link, existing) else None,
         )
         if change is not None:
             yield change
 
 
-def clashes(desired: Space, observed: ObservedNamespace) -> dict[tuple[str, str], str]:
+def clashes(desired: Namespace, observed: ObservedNamespace) -> dict[tuple[str, str], str]:
     """Return the machine's desired addresses that overlap another interface's network.
 
     The result maps (interface, address) to an error message.
@@ -143,7 +147,7 @@ def is_unmanaged(address: str, link: str) -> bool:
     return link == "lo" or ip_interface(address).is_link_local
 
 
-def _addresses(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _addresses(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     left_out = clashes(desired, observed)
     for link in [*desired.links, *(("lo",) if "lo" in desired.addresses else ())]:
         owner = desired.links[link].owner if link in desired.links else desired.owner
@@ -159,7 +163,7 @@ def _addresses(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
                 yield AddAddress(desired.name, link, address, owner)
 
 
-def near(desired: Space, observed: ObservedNamespace) -> Iterator[Path]:
+def connected_routes(desired: Namespace, observed: ObservedNamespace) -> Iterator[Path]:
     """Yield the connected routes of existing addresses.
 
     The kernel creates these only when an address is added, and does not restore them.
@@ -181,10 +185,13 @@ def _routes(paths: Iterable[Path]) -> dict[tuple[str, int], tuple[Path, ...]]:
     return grouped
 
 
-def _paths(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _paths(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     if desired.name == MACHINE:
         return
-    should, has = _routes({*desired.paths, *near(desired, observed)}), _routes(observed.paths)
+    should, has = (
+        _routes({*desired.paths, *connected_routes(desired, observed)}),
+        _routes(observed.paths),
+    )
     for key, paths in has.items():
         # The kernel removes such a route with its address.
         of_kernel = all(not path.via and not path.on_link for path in paths)
@@ -196,7 +203,7 @@ def _paths(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
             yield SetRoute(desired.name, paths, desired.owner)
 
 
-def _floods(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _floods(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     for link, should in desired.floods.items():
         owner = desired.links[link].owner
         has = observed.floods.get(link, frozenset())
@@ -204,7 +211,7 @@ def _floods(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
         yield from (AddFlood(desired.name, link, peer, owner) for peer in sorted(should - has))
 
 
-def _rules(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
+def _rules(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     should = {(table.family, table.name): table for table in desired.tables}
     changed = tuple(
         table for key, table in should.items() if observed.tables.get(key) != table.digest
@@ -220,7 +227,7 @@ def _rules(desired: Space, observed: ObservedNamespace) -> Iterator[Step]:
 
 
 def steps(
-    desired: Space, observed: ObservedNamespace | None, host_space: str
+    desired: Namespace, observed: ObservedNamespace | None, host_space: str
 ) -> tuple[list[Step], list[Step]]:
     """Return the creation steps and the wiring steps for a namespace.
 
@@ -228,8 +235,8 @@ def steps(
     """
     making: list[Step] = []
     if observed is None:
-        making.append(AddSpace(desired.name, desired.owner))
-    now = observed or NOTHING
+        making.append(AddNamespace(desired.name, desired.owner))
+    now = observed or EMPTY_NAMESPACE
     making += _links(desired, now, host_space)
     making += [
         Setting(desired.name, key, value, desired.owner)
@@ -249,5 +256,5 @@ def steps(
     return making, wiring
 
 
-def _is_tap(desired: Space, name: str) -> bool:
+def _is_tap(desired: Namespace, name: str) -> bool:
     return name in desired.links and desired.links[name].kind == TAP

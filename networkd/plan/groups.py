@@ -28,17 +28,17 @@ FAMILY, NAME = "inet", "rs_groups"
 SENT, RECEIVED = "egress", "ingress"
 SIDES = {SENT: "e", RECEIVED: "i"}
 OTHER = {SENT: RECEIVED, RECEIVED: SENT}
-FAR = {SENT: "daddr", RECEIVED: "saddr"}
+REMOTE_ADDRESS_FIELD = {SENT: "daddr", RECEIVED: "saddr"}
 VERSIONS = {"IPv4": 4, "IPv6": 6}
 WITH_PORTS = frozenset({6, 17, 33, 132, 136})
 # IPv6 extension headers, which are matched by next header instead of by payload protocol.
 IN_HEADERS = frozenset({0, 43, 44, 60})
 # ICMP types that start a connection, with their reply types (nf_conntrack_proto_icmp, …_icmpv6).
-ANSWERS = {
+ICMP_REPLY_TYPES = {
     1: {8: 0, 13: 14, 15: 16, 17: 18},
     58: {128: 129, 139: 140},
 }
-ALWAYS = {
+ALWAYS_ALLOWED = {
     # Always allow DHCP, neighbour discovery and MLD. Spoofed packets are dropped before this point.
     SENT: (
         "udp sport 68 udp dport 67 accept",
@@ -88,7 +88,7 @@ def _protocol(rule: Rule) -> str:
     return text
 
 
-def _answering(rule: Rule) -> list[str]:
+def _reply_matches(rule: Rule) -> list[str]:
     """Return matches for the replies and ICMP errors of a rule's protocol."""
     number = number_of(rule.protocol, rule.ethertype)
     if number is None:
@@ -99,7 +99,7 @@ def _answering(rule: Rule) -> list[str]:
     if number in WITH_PORTS and (ports := _ports(rule)):
         return [f"meta l4proto {number} th sport {ports}", errors]
     if number in {1, 58} and rule.port_min is not None:
-        reply_type = ANSWERS[number].get(rule.port_min)
+        reply_type = ICMP_REPLY_TYPES[number].get(rule.port_min)
         kind = "icmp" if number == 1 else "icmpv6"
         return (
             []
@@ -114,7 +114,7 @@ def members_set(group_id: str, version: int) -> str:
     return f"m{version}_{names.symbol(group_id)}"
 
 
-def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | None:
+def _remote_match(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | None:
     """Return the match for a rule's remote side, or None if it matches no address.
 
     `where` is a prefix that selects the packet's or the connection's address.
@@ -126,7 +126,7 @@ def _far(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | 
     if version is None:
         raise ValueError(f"{rule.ethertype[:80]!r} is not a valid ethertype")
     text = f"meta nfproto ipv{version} "
-    far = f"{where}{'ip' if version == 4 else 'ip6'} {FAR[rule.direction]} "
+    far = f"{where}{'ip' if version == 4 else 'ip6'} {REMOTE_ADDRESS_FIELD[rule.direction]} "
     if rule.remote_group:
         if not values.collapsed(members.get(rule.remote_group, ()), version):
             return None
@@ -146,18 +146,18 @@ def match(rule: Rule, members: Mapping[str, Iterable[str]]) -> str | None:
     Raises:
         ValueError: The rule is invalid.
     """
-    far = _far(rule, members, "")
+    far = _remote_match(rule, members, "")
     return None if far is None else far + _protocol(rule)
 
 
-def answers(rule: Rule, members: Mapping[str, Iterable[str]]) -> list[str]:
+def return_traffic_matches(rule: Rule, members: Mapping[str, Iterable[str]]) -> list[str]:
     """Return the matches for return traffic of the connections that a rule allows.
 
     Raises:
         ValueError: The rule is invalid.
     """
-    far = _far(rule, members, "ct original ")
-    return [] if far is None else [far + protocol_match for protocol_match in _answering(rule)]
+    far = _remote_match(rule, members, "ct original ")
+    return [] if far is None else [far + protocol_match for protocol_match in _reply_matches(rule)]
 
 
 def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) -> list[str]:
@@ -169,7 +169,7 @@ def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) 
     rules = [rule for rule in group.rules if rule.direction == side]
     forward = {expression for rule in rules if (expression := match(rule, members)) is not None}
     back = (
-        {expression for rule in rules for expression in answers(rule, members)}
+        {expression for rule in rules for expression in return_traffic_matches(rule, members)}
         if group.stateful
         else ()
     )
@@ -204,7 +204,7 @@ def _stale_address_rules(port: Port) -> list[str]:
     return lines
 
 
-def _tracked(number: int, side: str, groups: list[Group]) -> list[str]:
+def _conntrack_rules(number: int, side: str, groups: list[Group]) -> list[str]:
     """Return the rules that mark a port's connections and check their return traffic.
 
     Connections that the port initiated use its egress rules, and others use its ingress rules.
@@ -233,8 +233,8 @@ def port_chain(number: int, side: str, groups: list[Group], port: Port) -> list[
     if all(group.stateful for group in groups):
         if side == RECEIVED:
             lines += _stale_address_rules(port)
-        lines += _tracked(number, side, groups)
-    lines += ALWAYS[side]
+        lines += _conntrack_rules(number, side, groups)
+    lines += ALWAYS_ALLOWED[side]
     lines += [f"jump g{SIDES[side]}_{names.symbol(group.id)}" for group in groups]
     return [*lines, "drop", "}"]
 
@@ -293,14 +293,14 @@ def table(
         "chain zones { type filter hook prerouting priority -300; policy accept;",
         *zone_lines,
         "}",
-        _judged(SENT, -1, "0xffff0000", sent),
-        _judged(RECEIVED, 0, "0x0000ffff", received),
+        _verdict_map(SENT, -1, "0xffff0000", sent),
+        _verdict_map(RECEIVED, 0, "0x0000ffff", received),
         'chain input { type filter hook input priority 0; policy accept; iifname "br*" drop; }',
     ]
     return Table(FAMILY, NAME, "\n".join(lines))
 
 
-def _judged(side: str, priority: int, mask: str, elements: list[str]) -> str:
+def _verdict_map(side: str, priority: int, mask: str, elements: list[str]) -> str:
     content = f"elements = {{ {', '.join(elements)} }}; " if elements else ""
     return (
         f"map {side}_ports {{ type mark : verdict; {content}}}\n"

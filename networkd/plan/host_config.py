@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 TUNNEL_PORT = 4789  # RFC 7348
-TRACKED_MAX = 1 << 18  # Size of the conntrack table if the kernel does not report it.
+CONNTRACK_MAX = 1 << 18  # Size of the conntrack table if the kernel does not report it.
 
 
 class HostConfig(msgspec.Struct, frozen=True):
@@ -28,4 +28,4 @@ class HostConfig(msgspec.Struct, frozen=True):
     nat: bool = False
     name_servers: tuple[str, ...] = ()
     closed: tuple[tuple[int, int], ...] = ()
-    tracked_max: int = TRACKED_MAX
+    tracked_max: int = CONNTRACK_MAX

@@ -25,7 +25,7 @@ NUMBER = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 s
 HEADERS = {4: "ip", 6: "ip6"}
 # Container and VM bridges that other programs' rules protect. Their published ports use DNAT and
 # stay reachable.
-SHELTERED = ("docker*", "br-*", "podman*", "cni*", "virbr*")
+PROTECTED_INTERFACES = ("docker*", "br-*", "podman*", "cni*", "virbr*")
 SETTINGS = {  # Settings of a machine that performs NAT.
     "ipv4/ip_forward": "1",
     # Otherwise an out-of-window TCP segment is not translated back, and the machine answers it with
@@ -39,7 +39,7 @@ def name(host_space: str) -> str:
     return f"{TABLES}{names.mark(host_space)}"
 
 
-def inside(host_space: str) -> str:
+def guest_traffic_match(host_space: str) -> str:
     """Return a match for guest traffic from physical networks that end in the machine."""
     return f'iifname "rs{names.mark(host_space)}*"'
 
@@ -67,7 +67,7 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
         _set("numbers", NUMBER, {f"{link.number:#x}" for link in tunnels}),
         _set("peers", f"{header} saddr . {header} daddr . {NUMBER}", peers),
         "chain tunnels {",
-        f"{inside(ground.host_space)} drop",
+        f"{guest_traffic_match(ground.host_space)} drop",
         away,
         f"{header} saddr . {header} daddr . {NUMBER} @peers accept",
         "drop",
@@ -75,7 +75,7 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
     ]
 
 
-def translated(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
+def masqueraded_networks(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
     """Return the IPv4 external networks that the machine masquerades.
 
     They are derived from the machine's addresses on those networks.
@@ -102,7 +102,7 @@ def table(
     Raises:
         ValueError: An address or device name is invalid.
     """
-    guests = inside(ground.host_space)
+    guests = guest_traffic_match(ground.host_space)
     tunnels = {link: floods[link.name] for link in links.values() if link.kind == VXLAN}
     lines = _tunnels(ground, tunnels) if tunnels else []
     lines += [
@@ -125,7 +125,7 @@ def table(
             "chain passing { type filter hook forward priority -10; policy accept;",
             *(
                 f'ip saddr {inner} ct state new ct status ! dnat oifname "{pattern}" drop'
-                for pattern in SHELTERED
+                for pattern in PROTECTED_INTERFACES
             ),
             "}",
         ]

@@ -32,22 +32,22 @@ def tap(port_id: str) -> str:
     return tap_name(identifier(port_id))
 
 
-def leg(port_id: str) -> str:
+def bridge_veth(port_id: str) -> str:
     """Return the name of the bridge-side veth of a router or DHCP port."""
     return f"leg{identifier(port_id)[:11]}"
 
 
-def inner(port_id: str) -> str:
+def namespace_veth(port_id: str) -> str:
     """Return the name of a router or DHCP port's veth inside its own namespace."""
     return f"port{identifier(port_id)[:11]}"
 
 
-def outlet(physical: str) -> str:
+def uplink_veth(physical: str) -> str:
     """Return the name of the bridge-side veth that leads to a physical network."""
     return f"phy{digest(physical)[:8]}"
 
 
-def outside(host_space: str, physical: str) -> str:
+def machine_veth(host_space: str, physical: str) -> str:
     """Return the name of the machine-side veth of a physical network."""
     return f"rs{mark(host_space)}{digest(physical)[:4]}"
 
@@ -57,12 +57,12 @@ def mark(host_space: str) -> str:
     return host_space.rpartition("-")[2][:8]
 
 
-def network_space(host_space: str, network_id: str) -> str:
+def network_namespace(host_space: str, network_id: str) -> str:
     """Return the name of the namespace for a network's DHCP, DNS and metadata."""
     return f"{host_space}-n-{identifier(network_id)[:8]}"
 
 
-def router_space(host_space: str, router_id: str) -> str:
+def router_namespace(host_space: str, router_id: str) -> str:
     """Return the name of a router's namespace."""
     return f"{host_space}-r-{identifier(router_id)[:8]}"
 
@@ -77,7 +77,7 @@ def digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def numbered(ids: Iterable[str]) -> dict[str, int]:
+def assign_numbers(ids: Iterable[str]) -> dict[str, int]:
     """Assign each ID a non-zero 15-bit number from its hash, probing on collisions.
 
     A number therefore stays stable as other IDs come and go, except after a collision, which

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from networkd.contract import FloatingAddress, Forwarding, Router
+from networkd.contract import FloatingIp, Forwarding, Router
 from networkd.plan import metadata_limits, names, values
 from networkd.plan.plan import Table
 
@@ -37,7 +37,7 @@ def forwarding_rule(forwarding: Forwarding) -> str:
     return f"{match}dnat ip to th dport map {{ {pairs} }}"
 
 
-def pair(floating_ip: FloatingAddress) -> tuple[str, str]:
+def pair(floating_ip: FloatingIp) -> tuple[str, str]:
     """Return a floating IP's external and internal IPv4 address, or raise ValueError."""
     addresses = values.address(floating_ip.outside), values.address(floating_ip.inside)
     if any(values.version(address) != 4 for address in addresses):
@@ -90,7 +90,7 @@ def _outgoing(router: Router, gateway: str) -> list[str]:
     return [*lines, "}"]
 
 
-def _passing(router: Router, gateway: str) -> list[str]:
+def _filter_chains(router: Router, gateway: str) -> list[str]:
     lines = [
         "chain marks { type filter hook prerouting priority -150; policy accept;",
         "meta mark set 0",
@@ -122,7 +122,7 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
     Raises:
         ValueError: An address or port forwarding is invalid.
     """
-    gateway = names.inner(router.gateway.port_id) if router.gateway else ""
+    gateway = names.namespace_veth(router.gateway.port_id) if router.gateway else ""
     floating = list(map(pair, router.floating))
     # If an internal address has two floating IPs, outbound traffic uses the lower one.
     outward = {inside: outside for outside, inside in sorted(floating, reverse=True)}
@@ -130,7 +130,7 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
         *_address_map("floating_in", floating),
         *_address_map("floating_out", list(outward.items())),
         *sources,
-        *_passing(router, gateway),
+        *_filter_chains(router, gateway),
         # The network namespaces serve DHCPv6, not the router.
         *metadata_limits.lines("udp dport 547 drop"),
         *_incoming(router, gateway),

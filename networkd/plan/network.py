@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_network
 from networkd.contract import Network, Port
 from networkd.plan import metadata_limits, names, values
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Path, Space
+from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Namespace, Path
 
 METADATA = "169.254.169.254/32"
 # Settings for a namespace that never forwards and ignores router advertisements.
@@ -62,10 +62,15 @@ def tap(network: Network, port: Port) -> Link:
     )
 
 
-def leg(network: Network, port_id: str, owner: str, *, up: bool = True) -> Link:
+def bridge_veth(network: Network, port_id: str, owner: str, *, up: bool = True) -> Link:
     """Return the bridge-side veth of a router or DHCP port."""
     return Link(
-        names.leg(port_id), VETH, mtu(network), owner=owner, master=names.bridge(network.id), up=up
+        names.bridge_veth(port_id),
+        VETH,
+        mtu(network),
+        owner=owner,
+        master=names.bridge(network.id),
+        up=up,
     )
 
 
@@ -90,18 +95,18 @@ def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] 
     return link, frozenset(values.address(peer) for peer in network.peers) - {local}
 
 
-def outlet(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
+def uplink(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
     """Return a flat network's bridge-side veth, machine-side veth and machine addresses.
 
     Return None for other network types.
     """
     if network.kind != "flat":
         return None
-    inside = names.outlet(network.physical)
+    inside = names.uplink_veth(network.physical)
     machine_bridge = ground.bridges.get(network.physical, "")
     near = Link(inside, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
     far = Link(
-        names.outside(ground.host_space, network.physical),
+        names.machine_veth(ground.host_space, network.physical),
         VETH,
         mtu(network),
         owner=network.id,
@@ -126,7 +131,7 @@ def dhcp_port(network: Network) -> Port | None:
     return next((port for port in network.ports if port.id == network.dhcp_port), None)
 
 
-def service_space(network: Network, ground: HostConfig) -> Space | None:
+def service_namespace(network: Network, ground: HostConfig) -> Namespace | None:
     """Return the namespace for DHCP, DNS and metadata, or None without a DHCP port.
 
     Raises:
@@ -135,8 +140,8 @@ def service_space(network: Network, ground: HostConfig) -> Space | None:
     port = dhcp_port(network)
     if port is None:
         return None
-    name = names.network_space(ground.host_space, network.id)
-    device = names.inner(port.id)
+    name = names.network_namespace(ground.host_space, network.id)
+    device = names.namespace_veth(port.id)
     lengths = {subnet.id: ip_network(subnet.cidr).prefixlen for subnet in network.subnets}
     link = Link(
         device,
@@ -145,7 +150,7 @@ def service_space(network: Network, ground: HostConfig) -> Space | None:
         owner=port.id,
         mac=values.mac(port.mac),
         up=port.up,
-        peer=names.leg(port.id),
+        peer=names.bridge_veth(port.id),
         peer_space=ground.host_space,
     )
     port_addresses = frozenset(
@@ -153,7 +158,7 @@ def service_space(network: Network, ground: HostConfig) -> Space | None:
         for fixed_ip in port.addresses
         if fixed_ip.subnet_id in lengths
     )
-    return Space(
+    return Namespace(
         name,
         owner=network.id,
         links={device: link},

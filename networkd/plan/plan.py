@@ -1,6 +1,6 @@
 """Value types for the planned state of a host's kernel and daemons. Pure.
 
-A `Space` is a network namespace. The one with the empty name is the machine's own, where only the
+A `Namespace` is a network namespace. The one with the empty name is the machine's own, where only the
 interfaces listed in the plan belong to the agent. A `Service` is a dnsmasq process with its files.
 A `Listener` is a metadata endpoint for guests.
 """
@@ -66,7 +66,7 @@ class Table(msgspec.Struct, frozen=True):
         return names.digest(self.text)
 
 
-class Space(msgspec.Struct, frozen=True):
+class Namespace(msgspec.Struct, frozen=True):
     """A network namespace.
 
     `floods` lists the peers to which each VXLAN device sends unknown traffic. The keys of
@@ -110,7 +110,7 @@ class Plan(msgspec.Struct, frozen=True):
 
     version: str
     host_space: str
-    spaces: dict[str, Space] = {}
+    spaces: dict[str, Namespace] = {}
     services: dict[str, Service] = {}
     listeners: dict[str, Listener] = {}  # By the ID of the port whose interface is used.
     ports: dict[str, tuple[str, str]] = {}  # Namespace and interface, by port ID.

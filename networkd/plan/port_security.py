@@ -31,7 +31,7 @@ from networkd.plan.network import METADATA
 from networkd.plan.plan import Table
 
 FAMILY, NAME = "bridge", "rs_guard"
-PORTS_KEPT = (
+PORT_CACHE_SIZE = (
     # Size of the per-port rule cache. Most ports are unchanged from one plan to the next.
     4096
 )
@@ -90,7 +90,7 @@ def _arp(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     return [*lines, "drop", "}"]
 
 
-def _asking(port: Port) -> str:
+def _metadata_source_rule(port: Port) -> str:
     """Return the rule that drops metadata requests from other source addresses.
 
     Raises:
@@ -102,8 +102,8 @@ def _asking(port: Port) -> str:
     )
 
 
-def _four(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str]:
-    lines = [f"chain f_{number} {{", "udp dport 68 drop", _asking(port)]
+def _ipv4_chain(number: int, allowed: Mapping[str, list[str]], port: Port) -> list[str]:
+    lines = [f"chain f_{number} {{", "udp dport 68 drop", _metadata_source_rule(port)]
     for mac, networks in allowed.items():
         addresses = values.collapsed(networks, 4)
         if addresses:
@@ -126,7 +126,7 @@ def neighbour_target(network: str) -> str:
     return f"@th,64,{parsed.prefixlen} {value:#x} "
 
 
-def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
+def _ipv6_chain(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     lines = [f"chain s_{number} {{", "jump six"]
     for mac, networks in allowed.items():
         local = values.link_local(mac) + "/128"
@@ -149,8 +149,8 @@ def _six(number: int, allowed: Mapping[str, list[str]]) -> list[str]:
     return [*lines, "drop", "}"]
 
 
-@lru_cache(PORTS_KEPT)
-def sending(number: int, port: Port) -> tuple[str, ...]:
+@lru_cache(PORT_CACHE_SIZE)
+def egress_chains(number: int, port: Port) -> tuple[str, ...]:
     """Return the chains for frames from a port with port security.
 
     Raises:
@@ -165,14 +165,14 @@ def sending(number: int, port: Port) -> tuple[str, ...]:
     return (
         *marking,
         *_arp(number, allowed),
-        *_four(number, allowed, port),
-        *_six(number, allowed),
+        *_ipv4_chain(number, allowed, port),
+        *_ipv6_chain(number, allowed),
         *entry,
     )
 
 
-@lru_cache(PORTS_KEPT)
-def unguarded(number: int, port: Port) -> tuple[str, ...]:
+@lru_cache(PORT_CACHE_SIZE)
+def unsecured_port_chains(number: int, port: Port) -> tuple[str, ...]:
     """Return the chains for frames from and to a port without port security.
 
     Raises:
@@ -184,7 +184,7 @@ def unguarded(number: int, port: Port) -> tuple[str, ...]:
             f"{MACS_S}s; }}"
         ),
         f"chain u_{number} {{",
-        _asking(port),
+        _metadata_source_rule(port),
         f"meta mark set {number << 16:#010x} update @k_{number} {{ ether saddr }} accept",
         "drop",
         "}",
@@ -194,7 +194,7 @@ def unguarded(number: int, port: Port) -> tuple[str, ...]:
     )
 
 
-def _routed(number: int) -> list[str]:
+def _router_port_chains(number: int) -> list[str]:
     """Return the chains that mark a router port's traffic for connection limits."""
     return [
         f"chain u_{number} {{",
@@ -207,7 +207,7 @@ def _routed(number: int) -> list[str]:
     ]
 
 
-def _outward(nodes: Iterable[str], tunnel_port: int) -> list[str]:
+def _uplink_chain(nodes: Iterable[str], tunnel_port: int) -> list[str]:
     """Return the chain that drops tunnel packets to nodes via a physical network."""
     lines = ["chain outward {"]
     for version, header in ((4, "ip"), (6, "ip6")):
@@ -220,8 +220,8 @@ def _outward(nodes: Iterable[str], tunnel_port: int) -> list[str]:
     return [*lines, "}"]
 
 
-@lru_cache(PORTS_KEPT)
-def receiving(number: int, port: Port) -> tuple[str, ...]:
+@lru_cache(PORT_CACHE_SIZE)
+def ingress_chains(number: int, port: Port) -> tuple[str, ...]:
     """Return the chain for frames to a port with port security.
 
     It drops unicast frames for other MACs, and protocols that security groups cannot filter.
@@ -237,7 +237,7 @@ def receiving(number: int, port: Port) -> tuple[str, ...]:
     )
 
 
-def _narrow(widths: Mapping[str, int]) -> list[str]:
+def _mss_clamp_rules(widths: Mapping[str, int]) -> list[str]:
     """Return rules that clamp the TCP MSS to each tunnel's MTU.
 
     A guest may not know the MTU, and a bridge sends no ICMP errors.
@@ -275,14 +275,14 @@ class Tunnels(NamedTuple):
     widths: Mapping[str, int] = MappingProxyType({})
 
 
-ALONE = Tunnels()
+NO_TUNNELS = Tunnels()
 
 
 def table(
     ports: Mapping[str, Port],
     numbers: Mapping[str, int],
     served: list[Network],
-    tunnels: Tunnels = ALONE,
+    tunnels: Tunnels = NO_TUNNELS,
     legs: Iterable[str] = (),
     exits: Mapping[str, Iterable[str]] = MappingProxyType({}),
 ) -> Table:
@@ -309,23 +309,23 @@ def table(
         for guest in ports.values()
         for device in exits.get(names.bridge(guest.network_id), ())
     )
-    lines = [*_set("elsewhere", sorted(elsewhere)), *_outward(tunnels.nodes, tunnels.port)]
-    lines += _narrow(tunnels.widths)
+    lines = [*_set("elsewhere", sorted(elsewhere)), *_uplink_chain(tunnels.nodes, tunnels.port)]
+    lines += _mss_clamp_rules(tunnels.widths)
     senders, receivers = [], []
     for port_id, port in sorted(ports.items()):
         number = numbers[port_id]
         device = names.tap(port_id)
         if port.guarded:
-            lines += sending(number, port) + receiving(number, port)
+            lines += egress_chains(number, port) + ingress_chains(number, port)
             senders.append((device, f"jump p_{number}"))
             receivers.append((device, f"goto t_{number}"))
         else:
-            lines += unguarded(number, port)
+            lines += unsecured_port_chains(number, port)
             senders.append((device, f"goto u_{number}"))
             receivers.append((device, f"goto v_{number}"))
     for port_id in sorted(legs):
-        number, device = numbers[port_id], names.leg(port_id)
-        lines += _routed(number)
+        number, device = numbers[port_id], names.bridge_veth(port_id)
+        lines += _router_port_chains(number)
         senders.append((device, f"goto u_{number}"))
         receivers.append((device, f"goto v_{number}"))
     dhcp_filters = [(names.vxlan(network.id), "goto client") for network in served]

@@ -16,7 +16,7 @@ from networkd.contract import HostState, Network, RetainedPort, Router, is_guest
 
 def local_part(state: HostState) -> HostState:
     """Return the part of a state that is local to this host, for the state file."""
-    needed = set(_needed(state))
+    needed = set(_used_network_ids(state))
     networks = tuple(
         msgspec.structs.replace(
             network, ports=tuple(p for p in network.ports if p.host == state.host)
@@ -45,13 +45,13 @@ def with_retained(state: HostState, has: HostState) -> HostState:
     }
     routers = tuple(router for router in left.routers if usable.issuperset(_networks_of(router)))
     left = msgspec.structs.replace(left, routers=routers)
-    needed = usable.intersection(_needed(left))
+    needed = usable.intersection(_used_network_ids(left))
     if not needed:
         return state
     for old_network in left.networks:
         if old_network.id in needed:
             networks[old_network.id] = (
-                _joined(networks[old_network.id], old_network)
+                _merge_network(networks[old_network.id], old_network)
                 if old_network.id in networks
                 else old_network
             )
@@ -65,7 +65,7 @@ def with_retained(state: HostState, has: HostState) -> HostState:
     )
 
 
-def strange(completed: HostState, desired: HostState) -> dict[str, RetainedPort]:
+def unlisted_ports(completed: HostState, desired: HostState) -> dict[str, RetainedPort]:
     """Return the guest and service ports in `completed` that `desired` lacks, by ID."""
     desired_ids = {port.id for network in desired.networks for port in network.ports}
     return {
@@ -88,7 +88,7 @@ def _without(state: HostState, ids: set[str]) -> HostState:
     return msgspec.structs.replace(state, networks=networks, routers=routers)
 
 
-def _needed(state: HostState) -> Iterator[str]:
+def _used_network_ids(state: HostState) -> Iterator[str]:
     """Yield the IDs of the networks that the host's guests and routers use."""
     for network in state.networks:
         if any(is_guest(port, state.host) for port in network.ports):
@@ -101,7 +101,7 @@ def _networks_of(router: Router) -> Iterator[str]:
     yield from (leg.network_id for leg in (*router.ports, router.gateway) if leg is not None)
 
 
-def _joined(network: Network, retained: Network) -> Network:
+def _merge_network(network: Network, retained: Network) -> Network:
     """Return a network with the ports and tunnel peers of its retained version added."""
     return msgspec.structs.replace(
         network,

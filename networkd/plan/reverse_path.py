@@ -64,7 +64,7 @@ def lines(legs: Iterable[RouterPort], networks: Mapping[str, Network]) -> list[s
         "ip6 saddr { ::, fe80::/10 } accept",
     ]
     ways = sorted(
-        f'"{names.inner(leg.port_id)}" : goto from_{names.symbol(leg.port_id)}'
+        f'"{names.namespace_veth(leg.port_id)}" : goto from_{names.symbol(leg.port_id)}'
         for leg in interfaces
     )
     if ways:

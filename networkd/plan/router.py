@@ -10,8 +10,8 @@ import msgspec
 from networkd.contract import Network, Route, Router, RouterPort
 from networkd.plan import names, nat, reverse_path, values
 from networkd.plan.host_config import HostConfig
-from networkd.plan.network import METADATA, leg, mtu
-from networkd.plan.plan import VETH, Link, Path, Space
+from networkd.plan.network import METADATA, bridge_veth, mtu
+from networkd.plan.plan import VETH, Link, Namespace, Path
 
 DEFAULT = {4: "0.0.0.0/0", 6: "::/0"}
 SETTINGS = {
@@ -28,7 +28,7 @@ SETTINGS = {
 }
 
 
-def legs(router: Router) -> list[RouterPort]:
+def all_ports(router: Router) -> list[RouterPort]:
     """Return a router's ports, including the gateway port."""
     return [*router.ports, *([router.gateway] if router.gateway else [])]
 
@@ -36,8 +36,8 @@ def legs(router: Router) -> list[RouterPort]:
 def host_links(router: Router, networks: dict[str, Network]) -> dict[str, Link]:
     """Return the bridge-side veths of a router's ports. Bad values raise ValueError."""
     veths = [
-        leg(networks[router_port.network_id], router_port.port_id, router.id, up=router.up)
-        for router_port in legs(router)
+        bridge_veth(networks[router_port.network_id], router_port.port_id, router.id, up=router.up)
+        for router_port in all_ports(router)
         if router_port.network_id in networks
     ]
     return {link.name: link for link in veths}
@@ -45,13 +45,13 @@ def host_links(router: Router, networks: dict[str, Network]) -> dict[str, Link]:
 
 def _link(router_port: RouterPort, router: Router, network: Network, ground: HostConfig) -> Link:
     return Link(
-        names.inner(router_port.port_id),
+        names.namespace_veth(router_port.port_id),
         VETH,
         mtu(network),
         owner=router.id,
         mac=values.mac(router_port.mac),
         up=router.up,
-        peer=names.leg(router_port.port_id),
+        peer=names.bridge_veth(router_port.port_id),
         peer_space=ground.host_space,
     )
 
@@ -76,7 +76,7 @@ def extra_addresses(router: Router) -> frozenset[str]:
     )
 
 
-def _near(address: str, router_port: RouterPort) -> bool:
+def _is_on_link(address: str, router_port: RouterPort) -> bool:
     """Return True if an address is in one of a router port's subnets."""
     return any(
         ip_address(address) in ip_network(f"{port_address}/{length}", strict=False)
@@ -93,16 +93,17 @@ def check(route: Route) -> None:
         )
 
 
-def _extra(router: Router) -> dict[str, list[Path]]:
+def _extra_routes(router: Router) -> dict[str, list[Path]]:
     """Return the paths of extra routes by destination, omitting unreachable next hops."""
     by_destination: dict[str, list[Path]] = {}
     for route in router.routes:
         destination, via = values.cidr(route.destination), values.address(route.nexthop)
         leg_there = next(
-            (router_port for router_port in legs(router) if _near(via, router_port)), None
+            (router_port for router_port in all_ports(router) if _is_on_link(via, router_port)),
+            None,
         )
         if leg_there is not None:
-            path = Path(destination, via, names.inner(leg_there.port_id))
+            path = Path(destination, via, names.namespace_veth(leg_there.port_id))
             by_destination.setdefault(destination, []).append(path)
     return by_destination
 
@@ -115,10 +116,10 @@ def paths(router: Router) -> Iterator[Path]:
     The connected route still resolves the next hop, and applies again when the extra route is
     removed.
     """
-    extra = _extra(router)
+    extra = _extra_routes(router)
     attached = {
         values.cidr(f"{address}/{bits}")
-        for leg_ in legs(router)
+        for leg_ in all_ports(router)
         for address, bits in leg_.addresses
     }
     for destination in attached & extra.keys():
@@ -138,11 +139,13 @@ def paths(router: Router) -> Iterator[Path]:
         }
         for version, via in hop_by_version.items():
             if DEFAULT[version] not in extra:
-                device = names.inner(router.gateway.port_id)
-                yield Path(DEFAULT[version], via, device, on_link=not _near(via, router.gateway))
+                device = names.namespace_veth(router.gateway.port_id)
+                yield Path(
+                    DEFAULT[version], via, device, on_link=not _is_on_link(via, router.gateway)
+                )
 
 
-def space(router: Router, networks: dict[str, Network], ground: HostConfig) -> Space:
+def namespace(router: Router, networks: dict[str, Network], ground: HostConfig) -> Namespace:
     """Return a router's namespace, omitting ports on networks that this host lacks.
 
     Raises:
@@ -150,15 +153,17 @@ def space(router: Router, networks: dict[str, Network], ground: HostConfig) -> S
     """
     links: dict[str, Link] = {}
     addresses: dict[str, frozenset[str]] = {"lo": frozenset({METADATA})}
-    router_ports = [candidate for candidate in legs(router) if candidate.network_id in networks]
+    router_ports = [
+        candidate for candidate in all_ports(router) if candidate.network_id in networks
+    ]
     for router_port in router_ports:
         link = _link(router_port, router, networks[router_port.network_id], ground)
         links[link.name] = link
         addresses[link.name] = _addresses(router_port)
     if router.gateway in router_ports and router.gateway is not None:
-        addresses[names.inner(router.gateway.port_id)] |= extra_addresses(router)
-    return Space(
-        names.router_space(ground.host_space, router.id),
+        addresses[names.namespace_veth(router.gateway.port_id)] |= extra_addresses(router)
+    return Namespace(
+        names.router_namespace(ground.host_space, router.id),
         owner=router.id,
         links=links,
         addresses=addresses,

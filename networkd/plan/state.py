@@ -29,11 +29,11 @@ from networkd.plan import (
 )
 from networkd.plan import nat as translation
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Plan, Service, Space, Table
+from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Namespace, Plan, Service, Table
 
-Thing = TypeVar("Thing", Network, Router)
+Item = TypeVar("Item", Network, Router)
 Part = TypeVar("Part")
-WRONG = (ValueError, KeyError)
+INVALID_INPUT_ERRORS = (ValueError, KeyError)
 
 
 class Draft:
@@ -48,7 +48,7 @@ class Draft:
         self.floods: dict[str, frozenset[str]] = {}
         self.machine_links: dict[str, Link] = {}
         self.machine_addresses: dict[str, frozenset[str]] = {}
-        self.spaces: dict[str, Space] = {}
+        self.spaces: dict[str, Namespace] = {}
         self.services: dict[str, Service] = {}
         self.listeners: dict[str, Listener] = {}
         self.guests: dict[str, Port] = {}
@@ -58,11 +58,11 @@ class Draft:
         self.translations: dict[str, Router] = {}
         self.holders: dict[str, frozenset[tuple[str, str]]] = {}
 
-    def add(self, make: Callable[[Thing], None], resource: Thing, before: Thing | None) -> None:
+    def add(self, make: Callable[[Item], None], resource: Item, before: Item | None) -> None:
         """Plan a network or router, falling back to `before` if the new one is invalid."""
         try:
             make(resource)
-        except WRONG as error:
+        except INVALID_INPUT_ERRORS as error:
             self.faults[resource.id] = str(error)
             if before is not None and before != resource:
                 self.add(make, before, None)
@@ -75,7 +75,7 @@ class Draft:
         for part in parts:
             try:
                 check(part)
-            except WRONG as error:
+            except INVALID_INPUT_ERRORS as error:
                 self.faults[owner or getattr(part, "id", "")] = str(error)
             else:
                 valid.append(part)
@@ -87,10 +87,10 @@ class Draft:
         net = msgspec.structs.replace(desired, subnets=subnets)
         links = [network.bridge(net)]
         tunnel = network.tunnel(net, self.ground)
-        outlet = network.outlet(net, self.ground)
-        space = network.service_space(net, self.ground)
+        outlet = network.uplink(net, self.ground)
+        space = network.service_namespace(net, self.ground)
         service = None
-        if space is not None and dhcp.served(net):
+        if space is not None and dhcp.served_subnets(net):
             service = dhcp.service(net, space.name, self.ground.name_servers)
         if tunnel is not None:
             links.append(tunnel[0])
@@ -111,21 +111,23 @@ class Draft:
             if is_guest(port, self.state.host):
                 self.add_guest(net, port)
 
-    def add_service_space(self, net: Network, space: Space) -> None:
+    def add_service_space(self, net: Network, space: Namespace) -> None:
         """Plan the namespace for a network's DHCP and metadata."""
         port = network.dhcp_port(net)
         assert port is not None
-        link = network.leg(net, port.id, port.id, up=port.up)
+        link = network.bridge_veth(net, port.id, port.id, up=port.up)
         self.links[link.name] = link
         self.spaces[space.name] = space
-        self.listeners[port.id] = Listener(space.name, names.inner(port.id), net.id)
-        self.ports[port.id] = (space.name, names.inner(port.id))
+        self.listeners[port.id] = Listener(space.name, names.namespace_veth(port.id), net.id)
+        self.ports[port.id] = (space.name, names.namespace_veth(port.id))
 
     def add_guest(self, net: Network, port: Port) -> None:
         """Plan a guest's tap if its rules are valid, otherwise record a fault."""
         try:
             link = network.tap(net, port)
-            (port_security.sending if port.guarded else port_security.unguarded)(1, port)
+            (port_security.egress_chains if port.guarded else port_security.unsecured_port_chains)(
+                1, port
+            )
         except ValueError as error:
             self.faults[port.id] = str(error)
             return
@@ -142,18 +144,18 @@ class Draft:
             floating=self.sound(desired.floating, translation.pair),
             routes=self.sound(desired.routes, router.check, desired.id),
         )
-        space = router.space(valid_router, self.networks, self.ground)
+        space = router.namespace(valid_router, self.networks, self.ground)
         links = router.host_links(valid_router, self.networks)
         service = router_advertisements.service(valid_router, self.networks, space.name)
         self.links |= links
         self.spaces[space.name] = space
         if service is not None:
             self.services[service.id] = service
-        for leg in router.legs(valid_router):
+        for leg in router.all_ports(valid_router):
             if leg.network_id in self.networks:
                 self.legs[leg.port_id] = (valid_router.project_id, leg.network_id)
         for leg in valid_router.ports:
-            device = names.inner(leg.port_id)
+            device = names.namespace_veth(leg.port_id)
             if valid_router.up and device in space.links:
                 self.listeners[leg.port_id] = Listener(space.name, device, leg.network_id)
         self.routers[valid_router.id] = space.name
@@ -166,26 +168,30 @@ class Draft:
             for address in port.addresses
         )
         if valid_router.up:
-            attached = [leg for leg in router.legs(valid_router) if leg.network_id in self.networks]
-            self.ports |= {leg.port_id: (space.name, names.inner(leg.port_id)) for leg in attached}
+            attached = [
+                leg for leg in router.all_ports(valid_router) if leg.network_id in self.networks
+            ]
+            self.ports |= {
+                leg.port_id: (space.name, names.namespace_veth(leg.port_id)) for leg in attached
+            }
 
     def numbers(self) -> dict[str, int]:
         """Return the mark numbers of guest and router ports, or raise ValueError."""
-        return names.numbered([*self.guests, *self.legs])
+        return names.assign_numbers([*self.guests, *self.legs])
 
     def tables(self) -> tuple[Table, ...]:
         """Return the nftables tables of the host's namespace, or raise ValueError."""
         numbers = self.numbers()
-        zones = names.numbered(names.bridge(network_id) for network_id in self.networks)
+        zones = names.assign_numbers(names.bridge(network_id) for network_id in self.networks)
         guarded = {key: port for key, port in self.guests.items() if port.guarded}
         members = {
-            values.identifier(key): usable(addresses)
+            values.identifier(key): valid_cidrs(addresses)
             for key, addresses in self.state.members.items()
         }
         served = [
             net
             for net in self.networks.values()
-            if names.vxlan(net.id) in self.links and dhcp.served(net)
+            if names.vxlan(net.id) in self.links and dhcp.served_subnets(net)
         ]
         nodes = {device.local for device in self.links.values() if device.local}.union(
             *self.floods.values()
@@ -218,7 +224,7 @@ class Draft:
             for rule in group.rules:
                 try:
                     groups.match(rule, members)
-                except WRONG as error:
+                except INVALID_INPUT_ERRORS as error:
                     self.faults[group.id] = str(error)
                 else:
                     rules.append(rule)
@@ -228,7 +234,7 @@ class Draft:
         return valid_groups
 
 
-def usable(addresses: Iterable[str]) -> list[str]:
+def valid_cidrs(addresses: Iterable[str]) -> list[str]:
     """Return the valid addresses and networks as CIDRs, dropping the rest."""
     cidrs = []
     for address in addresses:
@@ -255,15 +261,15 @@ def plan(
     for desired_router in sorted(state.routers, key=lambda candidate: candidate.id):
         was = before.get(desired_router.id)
         draft.add(draft.add_router, desired_router, was if isinstance(was, Router) else None)
-    host = Space(
+    host = Namespace(
         draft.host,
         links=draft.links,
         floods=draft.floods,
         settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
         tables=draft.tables(),
     )
-    nat = host_firewall.translated(ground, draft.machine_addresses.values())
-    machine = Space(
+    nat = host_firewall.masqueraded_networks(ground, draft.machine_addresses.values())
+    machine = Namespace(
         MACHINE,
         links=draft.machine_links,
         addresses=draft.machine_addresses,

@@ -11,7 +11,7 @@ from networkd.plan.change import change
 from networkd.plan.plan import Link, Path, Table
 
 
-class AddSpace(msgspec.Struct, frozen=True):
+class AddNamespace(msgspec.Struct, frozen=True):
     """A step that creates a namespace."""
 
     space: str
@@ -121,7 +121,7 @@ class Rules(msgspec.Struct, frozen=True):
 
 
 Step = (
-    AddSpace
+    AddNamespace
     | RemoveLink
     | AddLink
     | SetLink

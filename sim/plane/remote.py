@@ -14,7 +14,7 @@ from functools import wraps
 from typing import Any
 
 from blockd.contract import ExportInfo, ExportRow, Limits
-from computed.remote import ConsoleLine
+from computed.remote import ConsoleConnection
 from core.errors import NotFound, Unavailable
 from sim.plane.world import World
 from volume.contract import Disk
@@ -197,7 +197,7 @@ class Agents:
 
     def console(
         self, host: str, server_id: str, kind: str
-    ) -> AbstractAsyncContextManager[ConsoleLine]:
+    ) -> AbstractAsyncContextManager[ConsoleConnection]:
         raise Unavailable("NoAgent", f"{host} has no {kind} console for {server_id}")
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:

@@ -18,7 +18,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.cloud import compute_prerequisites
-from computed.agent.domain_xml import Surroundings
+from computed.agent.domain_xml import HostSettings
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
@@ -71,7 +71,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     (root / "m").mkdir()
     await daemon.start(str(uuid.uuid4()))
     hypervisor = LibvirtHypervisor(
-        RealEnv(), daemon.uri, Surroundings("qemu", str(root / "m")), CAPACITY
+        RealEnv(), daemon.uri, HostSettings("qemu", str(root / "m")), CAPACITY
     )
     try:
         yield hypervisor

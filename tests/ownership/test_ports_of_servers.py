@@ -14,7 +14,7 @@ import pytest
 
 from core.sql.database import Connection
 from networkd.contract import HostReport
-from networkd.hostsync.hosts import look, record
+from networkd.hostsync.hosts import build_snapshot, record
 from tests.support.compute_harness import ComputeHarness
 
 NETWORKING = "/network/v2.0"
@@ -73,7 +73,7 @@ def test_address_is_not_reused_while_guest_may_still_run(
 
     async def report(db: Connection) -> None:
         """Fetch the host's desired state and report it as applied."""
-        snapshot = await look(db, networks.service, host)
+        snapshot = await build_snapshot(db, networks.service, host)
         networks.service.told.remember(snapshot.state, snapshot.number)
         await record(db, networks.service, host, HostReport(snapshot.state.version))
 

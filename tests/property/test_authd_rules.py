@@ -42,9 +42,9 @@ def test_redelegated_trust_never_exceeds_its_parent(
     """Depth, expiry, roles, impersonation and project are all bound by the parent."""
     parent = {"id": "t", "project_id": "p1", "impersonation": impersonation}
     try:
-        below = redelegation.depth_below(depth, given_)
-        end_us = redelegation.end_below(parent_us, wanted_us)
-        redelegation.check_below(parent, given_, parent_roles=parent_roles, roles=roles)
+        below = redelegation.child_depth(depth, given_)
+        end_us = redelegation.child_expiry(parent_us, wanted_us)
+        redelegation.check_child(parent, given_, parent_roles=parent_roles, roles=roles)
     except Fault:
         return
     assert 0 <= below < depth <= redelegation.REDELEGATION_MAX
@@ -109,11 +109,11 @@ def test_delegated_identity_cannot_create_credentials(
     lent = {"application_credential", "ec2credential"} & set(methods)
     if trust_id or credential_id or lent:
         with pytest.raises(Fault):
-            delegation.refuse_any(identity)
+            delegation.reject_any(identity)
     else:
-        delegation.refuse_any(identity)
-        delegation.refuse_for_trusts(identity)
-        delegation.refuse_for_application_credentials(identity, change=True)
+        delegation.reject_any(identity)
+        delegation.reject_for_trusts(identity)
+        delegation.reject_for_application_credentials(identity, change=True)
     if credential_id or lent:
         with pytest.raises(Fault):
-            delegation.refuse_for_trusts(identity)
+            delegation.reject_for_trusts(identity)

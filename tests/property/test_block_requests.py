@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from blockd import times
-from blockd.api.backups import decoded
+from blockd.api.backups import decode_record
 from blockd.api.schemas import metadata, number, specs
 from blockd.backup import manifest
 from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
@@ -79,15 +79,15 @@ def test_validators_pass_or_raise_400(value):
 @given(st.one_of(st.text(max_size=200), st.binary(max_size=80).map(lambda b: b.hex())))
 def test_records_times_and_locations_parse_or_reject(text):
     try:
-        decoded(text)
+        decode_record(text)
     except Fault as fault:
         refused = fault.status
     else:
         refused = 400
     assert refused == 400
-    time_us = times.parsed(text)
+    time_us = times.parse_time(text)
     assert time_us is None or isinstance(time_us, int)
-    location = locations.parsed(text)
+    location = locations.parse_location(text)
     assert location is None or (location.volume_id and location.snapshot_id)
 
 

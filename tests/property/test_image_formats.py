@@ -18,9 +18,9 @@ from imaged.attributes import split
 from imaged.content import data_runs
 from imaged.formats.detect import detect, rejection_reason
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
-from imaged.ingest.format_check import LOOK_COUNT_MAX
+from imaged.ingest.format_check import READ_COUNT_MAX
 from imaged.metadefs.schemas import CHECK_NAMESPACE
-from imaged.patch import KINDS, parse, pointed
+from imaged.patch import KINDS, parse, parse_pointer
 from tests.support import disk_images as made
 
 SEEDS = [
@@ -55,7 +55,7 @@ def bounded(data: bytes) -> Finding:
     parser = detect(len(data))
     try:
         need = next(parser)
-        for _ in range(LOOK_COUNT_MAX):
+        for _ in range(READ_COUNT_MAX):
             assert need.offset >= 0
             assert 0 <= need.length <= READ_BYTES_MAX
             need = parser.send(data[need.offset : need.offset + need.length])
@@ -159,7 +159,7 @@ def test_json_pointer_unescapes_its_parts(parts: list[str]) -> None:
     if not all(parts):
         return
     pointer = "/" + "/".join(part.replace("~", "~0").replace("/", "~1") for part in parts)
-    assert pointed(pointer) == parts
+    assert parse_pointer(pointer) == parts
 
 
 @given(st.dictionaries(NAMES | st.text(max_size=300), JSON, max_size=5))

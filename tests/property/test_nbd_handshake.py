@@ -10,7 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from blockd.nbd import wire
-from blockd.nbd.negotiation import Broken, Negotiation, Offer
+from blockd.nbd.negotiation import Negotiation, Offer, ProtocolViolation
 from blockd.nbd.wire import Option, Transmission
 from core.errors import Corrupt
 
@@ -64,7 +64,7 @@ def run(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negot
         for start, end in itertools.pairwise(edges):
             if handshake.agreed is None and not handshake.closed and not handshake.start_tls:
                 reply += handshake.feed(data[start:end])
-    except Broken:
+    except ProtocolViolation:
         return None, handshake
     return reply, handshake
 

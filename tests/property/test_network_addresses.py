@@ -18,19 +18,19 @@ from networkd.contract import HostState
 from networkd.hostsync.desired_state import Rows, compose
 from networkd.ipam.addresses import (
     AddressRequest,
-    Space,
+    AddressSpace,
     allocate,
     check_pools,
     compacted,
-    cut,
     default_gateway,
     default_pools,
     eui64,
+    first_free_cidr,
+    first_uncovered,
     is_host,
     number,
-    outside,
     space_of,
-    without,
+    subtract_prefixes,
 )
 
 MAC = "fa:16:3e:00:00:01"
@@ -54,11 +54,11 @@ ANYTHING = st.recursive(
 )
 
 
-def space(net: Any, name: str = "s", **more: Any) -> Space:
+def space(net: Any, name: str = "s", **more: Any) -> AddressSpace:
     """Return a subnet with its default allocation pools."""
     pools = default_pools(net, default_gateway(net))
     ranges = tuple((number(pool["start"]), number(pool["end"])) for pool in pools)
-    return Space(name, net, ranges, **more)
+    return AddressSpace(name, net, ranges, **more)
 
 
 def tried(action: Callable[[], Any]) -> tuple[bool, Any]:
@@ -145,10 +145,10 @@ def test_allocated_prefixes_are_inside_pool_and_disjoint(nets: list[Any], length
     prefixes = compacted(map(str, nets))
     allocated: list[str] = []
     for _ in range(8):
-        prefix = cut(prefixes, allocated, length)
+        prefix = first_free_cidr(prefixes, allocated, length)
         if prefix is None:
             break
-        assert outside([prefix], prefixes) is None
+        assert first_uncovered([prefix], prefixes) is None
         new_net = ipaddress.ip_network(prefix)
         assert not any(new_net.overlaps(ipaddress.ip_network(other)) for other in allocated)  # type: ignore[arg-type]
         allocated.append(prefix)
@@ -170,13 +170,13 @@ def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[s
         return {int(net[0]) + n for net in networks for n in range(net.num_addresses)}
 
     prefixes = compacted(nets)
-    rest = without(prefixes, [*gone, "2001:db8::/32"])
+    rest = subtract_prefixes(prefixes, [*gone, "2001:db8::/32"])
     assert hosts(rest) == hosts(prefixes) - hosts(gone)
     assert rest == compacted(rest)
-    assert outside(rest, prefixes) is None
+    assert first_uncovered(rest, prefixes) is None
     removed = hosts(gone) & hosts(prefixes)
     single = [f"{ipaddress.IPv4Address(value)}/32" for value in sorted(removed)[:3]]
-    assert all(outside([cidr], rest) == cidr for cidr in single)
+    assert all(first_uncovered([cidr], rest) == cidr for cidr in single)
 
 
 CONVERTERS = [
@@ -262,7 +262,7 @@ def test_accepted_security_rules_are_consistent(rule: dict[str, Any]) -> None:
         assert low is high is None
     if rule["protocol"] in security.WITH_PORTS and low is not None:
         assert 0 < low <= high
-    assert security.same({**rule, "direction": "x"}, {**rule, "direction": "x"})
+    assert security.are_equivalent({**rule, "direction": "x"}, {**rule, "direction": "x"})
 
 
 VIEWS = st.lists(

@@ -71,7 +71,7 @@ def test_access_key_with_access_rules_is_rejected(
     async def signer(*_: object) -> tuple[str, Identity]:
         return "s3cret", identity
 
-    monkeypatch.setattr(apid.basic_auth, "signer_of", signer)
+    monkeypatch.setattr(apid.basic_auth, "get_signer", signer)
     assert come(site, "key", "s3cret") == identity
     assert come(site, "key", "other") == 401
     identity = msgspec.structs.replace(identity, access_limited=True)

@@ -14,7 +14,7 @@ import pytest
 from authd import settings
 from authd.identity.password import WORKERS, Hasher
 from authd.login.fair_queue import WAITING_MAX, FairQueue
-from authd.login.known_addresses import KnownAddresses, LoginSource, asker_of
+from authd.login.known_addresses import KnownAddresses, LoginSource, login_source_of
 from authd.login.passcodes import TRIES, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
@@ -240,7 +240,7 @@ def test_ipv6_network_counts_as_one_source() -> None:
         ("fe80::1%eth0", "fe80::/64"),
         ("local", "local"),
     ):
-        assert asker_of(address, "ada") == LoginSource(source, "ada")
+        assert login_source_of(address, "ada") == LoginSource(source, "ada")
 
 
 def test_a_flood_delays_others_by_one_turn() -> None:

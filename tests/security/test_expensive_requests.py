@@ -200,17 +200,17 @@ def test_deleted_server_rows_are_purged(compute: ComputeHarness) -> None:
     compute.boot(name="one")
     row = row_of(compute)
     now_us = compute.service.now_us()
-    gone = [now_us - n for n in range(3)] + [now_us - purge.KEPT_US - 1]
+    gone = [now_us - n for n in range(3)] + [now_us - purge.RETENTION_US - 1]
     for number, (project, deleted_us) in enumerate(product(("demo", "other"), gone)):
         columns = {"project_id": PROJECTS[project], "deleted_us": deleted_us}
         copies(compute, {**row, "number": 100 + number}, 1, **columns)
 
     async def tidy(max_kept: int) -> int:
         async with compute.database.write() as db:
-            await purge.forget(db, now_us, max_kept)
+            await purge.purge_expired(db, now_us, max_kept)
             return await rows.count(db, servers.TABLE)
 
-    assert compute.run(tidy(purge.KEPT_MAX)) == 1 + 2 * 3
+    assert compute.run(tidy(purge.RETAINED_MAX)) == 1 + 2 * 3
     assert compute.run(tidy(2)) == 1 + 2 * 2
 
 
@@ -333,7 +333,7 @@ def test_other_users_credentials_are_not_decrypted(identity: IdentityHarness) ->
             new_rows = [{**sealed, "id": f"{owner[:8]}{n}"} for n in range(count)]
             await rows.insert_all(db, credentials.TABLE, new_rows)
 
-    identity.run(fill(other_user_id, credentials.OF_USER_MAX))
+    identity.run(fill(other_user_id, credentials.PER_USER_MAX))
     listed = identity.demo("GET", "/v3/credentials?type=cert").body["credentials"]
     assert [entry["blob"] for entry in listed] == ["mine"]
     body["credential"]["user_id"] = other_user_id
@@ -363,7 +363,9 @@ def test_too_many_revocations_revoke_all_tokens_of_user(identity: IdentityHarnes
     async def fill() -> None:
         async with identity.database.write() as db:
             ended = {"kind": AUDIT, "until_us": 1, "parent": f"{USER}/{user_id}"}
-            new_rows = [{**ended, "key": f"token {n}"} for n in range(revocations.PARTS_MAX - 1)]
+            new_rows = [
+                {**ended, "key": f"token {n}"} for n in range(revocations.PER_PARENT_MAX - 1)
+            ]
             await rows.insert_all(db, revocation, new_rows)
 
     def end(subject: str) -> int:
@@ -398,7 +400,7 @@ def test_number_of_trusts_per_user_is_limited(identity: IdentityHarness) -> None
             (row,) = await rows.filter_by(db, trusts.TABLE, trustor_user_id=user_id)
             new_rows = [
                 {**row, "id": f"{expires_us}{n}", "expires_us": expires_us}
-                for n in range(trusts.OF_USER_MAX)
+                for n in range(trusts.PER_USER_MAX)
             ]
             await rows.insert_all(db, trusts.TABLE, new_rows)
 
@@ -480,7 +482,7 @@ def test_number_of_images_per_project_is_limited(images: ImageHarness) -> None:
             (row,) = await rows.fetch_all(db, sa.select(TABLE))
             copies = [
                 {**row, "id": f"{n:08}-0000-4000-8000-000000000000"}
-                for n in range(limits.OF_PROJECT_MAX - 1)
+                for n in range(limits.IMAGES_PER_PROJECT_MAX - 1)
             ]
             await rows.insert_all(db, TABLE, copies)
 

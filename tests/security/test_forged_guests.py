@@ -18,11 +18,11 @@ from contextlib import suppress
 
 import pytest
 
-from networkd.agent.netns import tool, within
+from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import (
     Address,
     AllowedPair,
-    FloatingAddress,
+    FloatingIp,
     Group,
     HostState,
     Network,
@@ -116,7 +116,7 @@ ROUTER = Router(
         Route(f"{SIX[VICTIM]}/128", SIX[THIEF]),
         Route("::/0", SIX[THIEF]),
     ),
-    floating=(FloatingAddress(uuid(0x30, 1), "203.0.113.50", FOUR[THIEF]),),
+    floating=(FloatingIp(uuid(0x30, 1), "203.0.113.50", FOUR[THIEF]),),
 )
 ANY = tuple(Rule(way, version) for way in ("egress", "ingress") for version in ("IPv4", "IPv6"))
 LOGS = tuple(
@@ -173,8 +173,12 @@ class Site:
         lab.join(*self.hosts.values())
         for host in self.hosts.values():
             host.start()
-        run(*tool(self.hosts["one"].machine, "sysctl", "-qw", "net.ipv4.ip_forward=1"))
-        run(*tool(self.hosts["one"].machine, "nft", WAY_OUT))
+        run(
+            *command_in_namespace(
+                self.hosts["one"].machine, "sysctl", "-qw", "net.ipv4.ip_forward=1"
+            )
+        )
+        run(*command_in_namespace(self.hosts["one"].machine, "nft", WAY_OUT))
         for name, host in self.hosts.items():
             assert not host.want(state(name)).faults
         self.guests = {
@@ -209,7 +213,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 def opened(guest: Guest, family: int, address: str, port: int) -> socket.socket:
     """Open a bound UDP socket in a guest."""
-    udp_socket = within(guest.name, lambda: socket.socket(family, socket.SOCK_DGRAM))
+    udp_socket = call_in_namespace(guest.name, lambda: socket.socket(family, socket.SOCK_DGRAM))
     udp_socket.bind((address, port))
     udp_socket.settimeout(1)
     return udp_socket
@@ -217,7 +221,7 @@ def opened(guest: Guest, family: int, address: str, port: int) -> socket.socket:
 
 def ears(guest: Guest) -> socket.socket:
     """Open a raw socket that receives all frames that reach a guest."""
-    raw_socket = within(
+    raw_socket = call_in_namespace(
         guest.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.ntohs(3))
     )
     raw_socket.bind(("eth0", 0))
@@ -252,7 +256,7 @@ def test_fragment_flood_does_not_block_other_guests(site: Site) -> None:
     thief, victim = site.guests[THIEF], site.guests[VICTIM]
     for port in (VICTIM, NEIGHBOUR):
         site.guests[port]("ip", "link", "set", "eth0", "mtu", "1400")
-    raw = within(thief.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
+    raw = call_in_namespace(thief.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
     with raw:
         raw.bind(("eth0", 0))
         for number in range(8000):
@@ -274,10 +278,13 @@ def test_mac_flood_does_not_fill_host_tables(site: Site) -> None:
     thief, spaces = site.guests[THIEF], [host.space for host in site.hosts.values()]
 
     def learned() -> int:
-        return max(len(run(*tool(space, "bridge", "fdb", "show")).splitlines()) for space in spaces)
+        return max(
+            len(run(*command_in_namespace(space, "bridge", "fdb", "show")).splitlines())
+            for space in spaces
+        )
 
     before = learned()
-    raw = within(thief.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
+    raw = call_in_namespace(thief.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
     with raw:
         raw.bind(("eth0", 0))
         for number in range(8000):
@@ -302,7 +309,7 @@ def test_guest_cannot_inject_into_vxlan_tunnel(site: Site, address: str) -> None
         for _ in range(3):
             out.sendto(tunnelled(FOUR[port]), (address, VXLAN_PORT))
         assert not hears(listener, octets(FORGED_MAC))
-    node = within(
+    node = call_in_namespace(
         site.hosts["two"].machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     )
     with node, ears(site.guests[VICTIM]) as listener:
@@ -314,7 +321,7 @@ def test_guests_cannot_reach_node_daemons(site: Site) -> None:
     """Daemon ports are blocked on all host addresses, but other services are reachable."""
     machine, thief = site.hosts["one"].machine, site.guests[THIEF]
     for port, open_ in ((NODE_PORT, False), (NODE_PORT + 1, False), (80, True)):
-        with within(machine, lambda port=port: socket.create_server(("", port))):  # type: ignore[misc]
+        with call_in_namespace(machine, lambda port=port: socket.create_server(("", port))):  # type: ignore[misc]
             assert [thief.reaches(address, port) for address in (WORLD, TUNNELS["one"])] == [
                 open_
             ] * 2
@@ -419,7 +426,7 @@ def test_slow_metadata_requests_do_not_block_other_guests(site: Site) -> None:
     connections = []
     for port in (KEEPER, NEIGHBOUR, BASE):
         for _ in range(4):
-            link = within(
+            link = call_in_namespace(
                 site.guests[port].name, lambda: socket.create_connection(("169.254.169.254", 80), 5)
             )
             link.sendall(
@@ -445,15 +452,17 @@ def test_slow_metadata_requests_do_not_block_other_guests(site: Site) -> None:
 def test_out_of_window_segment_does_not_reset_connection(site: Site) -> None:
     """The router must drop the segment, because its own RST would end the connection."""
     machine, thief = site.hosts["one"].machine, site.guests[THIEF]
-    with within(machine, lambda: socket.create_server((WORLD, 8000))) as listener:
-        client = within(
+    with call_in_namespace(machine, lambda: socket.create_server((WORLD, 8000))) as listener:
+        client = call_in_namespace(
             thief.name, lambda: socket.create_connection((WORLD, 8000), 3, (FOUR[THIEF], 0))
         )
         server, (address, port) = listener.accept()
     with (
         client,
         server,
-        within(machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, 6)) as raw,
+        call_in_namespace(
+            machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, 6)
+        ) as raw,
     ):
         head = struct.pack("!HHIIBBHHH", 8000, port, 1, 1, 0x50, 0x18, 500, 0, 0)
         total = sum(struct.unpack("!10H", head)) + 6 + len(head)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from blockd.contract import ExportInfo
-from blockd.times import instant
+from blockd.times import format_time
 from tests.support.block_harness import BlockStorageHarness, MemoryExports
 
 OFFERS = "/volume-transfers"
@@ -75,7 +75,7 @@ def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
     site.call("POST", "/types", {"volume_type": type_body}, who="admin")
     volume = site.make("volume", size=1, volume_type="looked back")["id"]
     site.write(volume, 0, b"secret" * 1000)
-    then = instant(site.env.wall_us())
+    then = format_time(site.env.wall_us())
     site.env.advance(60)
     site.write(volume, 0, b"\0" * 6000)
     offer = site.call("POST", OFFERS, {"transfer": {"volume_id": volume}}).body["transfer"]
@@ -88,6 +88,6 @@ def test_volume_history_is_not_transferred(site: BlockStorageHarness) -> None:
 
     assert look_back(then) == 400
     site.env.advance(60)
-    now = instant(site.env.wall_us())
+    now = format_time(site.env.wall_us())
     site.env.advance(1)
     assert look_back(now) == 202

@@ -169,7 +169,7 @@ def test_migration_keeps_image_volumes_except_for_queued_images(tmp_path: Path) 
 
 def test_tenant_metadata_cannot_set_image_attributes() -> None:
     """Every attribute of the Image API is filtered out, for any calling service."""
-    attribute_names = {*attributes.GIVEN, *attributes.READ_ONLY, *attributes.RESERVED}
+    attribute_names = {*attributes.WRITABLE, *attributes.READ_ONLY, *attributes.RESERVED}
     assert attribute_names <= ATTRIBUTES
     assert attributes.RESERVED_PREFIX == RESERVED_PREFIX
     texts = {**dict.fromkeys(attribute_names, VICTIM), "os_glance_x": "1", "os_distro": "debian"}

@@ -198,7 +198,7 @@ def test_access_rules_apply_to_basic_authentication(
         del authority
         return signers.get(access)
 
-    monkeypatch.setattr(basic_auth, "signer_of", signer_of)
+    monkeypatch.setattr(basic_auth, "get_signer", signer_of)
 
     def status(name: str, secret: str, path: str = "/api/v1/query") -> int:
         coded = b64encode(f"{name}:{secret}".encode())

@@ -24,7 +24,7 @@ from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.real import RealEnv
 from core.sql.fair_lock import ASKER
 from imaged.formats.vmdk import descriptor_problems
-from imaged.worker import SIDE_BY_SIDE
+from imaged.worker import CONCURRENT_JOBS
 from proxy.s3.errors import S3Error
 from proxy.s3.form import Form, boundary_of
 from proxy.swift.tar_reader import Archive, inflated
@@ -208,7 +208,7 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
         nonlocal port
         server = await asyncio.start_server(respond, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        for _ in range(SIDE_BY_SIDE):
+        for _ in range(CONCURRENT_JOBS):
             await fetch("member", "dawdle")
         other_image_id = await fetch("member@other", "good")
         running = asyncio.create_task(images.runner.run_for_ever())

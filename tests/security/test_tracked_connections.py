@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from networkd.agent.netns import tool, within
+from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.plan.conntrack_limits import NAME
 from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
@@ -110,7 +110,7 @@ class Cloud:
 
     def inside(self, *command: str) -> str:
         """Run a command in the host's namespace."""
-        return run(*tool(self.host.space, *command))
+        return run(*command_in_namespace(self.host.space, *command))
 
     def shrink(self, tracked_max: int = SMALL_TABLE) -> None:
         """Stop the agent and install the per-project shares of a small table.
@@ -128,7 +128,9 @@ class Cloud:
         )
         slow = re.sub("limit rate over .* drop\n", "", table.text)
         text = transaction(Rules("", (msgspec.structs.replace(table, text=slow),)))
-        subprocess.run(tool(self.host.space, "nft", "-f", "-"), input=text.encode(), check=True)
+        subprocess.run(
+            command_in_namespace(self.host.space, "nft", "-f", "-"), input=text.encode(), check=True
+        )
 
     def tracked(self) -> int:
         """Return the number of tracked connections on the host."""
@@ -151,7 +153,9 @@ def address_of(port: dict[str, Any]) -> str:
 
 def mouth(guest: Guest, port: int) -> socket.socket:
     """Open a bound UDP socket in a guest."""
-    udp_socket = within(guest.name, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+    udp_socket = call_in_namespace(
+        guest.name, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    )
     udp_socket.bind(("0.0.0.0", port))
     udp_socket.settimeout(0.3)
     return udp_socket
@@ -256,7 +260,9 @@ def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> 
     port = cloud.port(net, security_groups=[free])
     (old,) = cloud.guests([port], "asks")
     old("ip", "route", "add", "default", "via", "10.0.0.1")
-    answering = within(cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+    answering = call_in_namespace(
+        cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    )
     answering.bind(("172.24.5.1", 6000))
     answering.settimeout(1)
     client = mouth(old, 5000)
@@ -286,7 +292,7 @@ def flood(guest: Guest, address: str, count: int) -> None:
                 if not number % 100:
                     time.sleep(0.01)  # Pause, because the lab's links have a limited queue.
 
-    within(guest.name, send)
+    call_in_namespace(guest.name, send)
 
 
 def test_project_is_limited_to_its_share_of_connections(cloud: Cloud) -> None:
@@ -343,7 +349,9 @@ def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> No
     *greedy, modest = cloud.guests(ports, "out")
     for guest in (*greedy, modest):
         guest("ip", "route", "add", "default", "via", "10.0.0.1")
-    hearing = within(cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+    hearing = call_in_namespace(
+        cloud.host.machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    )
     hearing.bind((world, 6000))
     hearing.settimeout(0.3)
     speak(mouth(modest, 4999), world, hearing)
@@ -377,8 +385,8 @@ def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> 
             if not number % 50:
                 time.sleep(0.005)
 
-    within(machine, visit)
-    count = tool(
+    call_in_namespace(machine, visit)
+    count = command_in_namespace(
         f"{cloud.host.space}-r-{router['id'][:8]}",
         *("cat", "/proc/sys/net/netfilter/nf_conntrack_count"),
     )

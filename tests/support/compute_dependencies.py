@@ -85,7 +85,7 @@ class Networks(ComputeDependency):
         )
         site.run(networkd.app.prepare(self.service))
         self.api = PortAPI(self.service)
-        self.app = networkd.app.make_app(self.service, authenticate, ADDRESS)
+        self.app = networkd.app.create_app(self.service, authenticate, ADDRESS)
 
     def begin(self) -> None:
         """Create the network and subnet that test servers use."""

@@ -95,7 +95,7 @@ class Steps:
 
 
 class FakeLine(NamedTuple):
-    """A `computed.remote.ConsoleLine` that connects directly, without an agent."""
+    """A `computed.remote.ConsoleConnection` that connects directly, without an agent."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
@@ -153,7 +153,7 @@ class LocalApi:
         while True:
             feed = self._service.wanted.of(self._host)
             mark = feed.mark
-            host_state = await desired_state.tell(self._service, self._host)
+            host_state = await desired_state.prepare_to_send(self._service, self._host)
             if host_state.version != known_version:
                 return host_state
             await feed.wait(wait_s, mark)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from authd.app import make_app, open_authority
+from authd.app import create_app, open_service
 from authd.bootstrap import Plan, bootstrap
 from authd.service import Service
 from core.auth import keyring as keys
@@ -70,7 +70,7 @@ class IdentityHarness:
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
         self.authority: Service = self.run(
-            open_authority(
+            open_service(
                 self.env,
                 self.database,
                 self.keyring,
@@ -91,7 +91,7 @@ class IdentityHarness:
             object_url="http://cloud.test:8080/v1/AUTH_$(project_id)s",
         )
         self.run(bootstrap(self.authority, self.plan))
-        self.app = make_app(self.authority, ADDRESS)
+        self.app = create_app(self.authority, ADDRESS)
         self._tokens: dict[str, str] = {}
         self.peer = ""  # Source address of requests.
 

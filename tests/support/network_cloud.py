@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from networkd.agent.netns import tool
+from networkd.agent.netns import command_in_namespace
 from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_lab import Guest, Host, Lab, laboratory, run
 
@@ -74,7 +74,7 @@ class Cloud:
     def inside(self, router: Item, *command: str) -> str:
         """Run a command in a router's network namespace."""
         space = f"{self.hosts[0].space}-r-{router['id'][:8]}"
-        return run(*tool(space, *command))
+        return run(*command_in_namespace(space, *command))
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from core.auth.revocation import RevocationList
 from core.auth.token import audit_text, seal
 from core.errors import Refused
 from core.http.server import Request
-from networkd.app import make_app, prepare
+from networkd.app import create_app, prepare
 from networkd.contract import HostState
 from networkd.rules import RULES
 from networkd.service import Service
@@ -67,7 +67,7 @@ class NetworkHarness:
             except Refused:
                 raise unauthorized() from None
 
-        self.app = make_app(self.service, authenticate, "http://cloud.test:5000")
+        self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
         self._tokens: dict[str, str] = {}
 
     def run(self, work: Any) -> Any:

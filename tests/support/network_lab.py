@@ -36,7 +36,7 @@ from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent import prerequisites, tap
-from networkd.agent.netns import tool, within
+from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import HostReport, HostState
 from noded import primary
 from tests.support import tool_install
@@ -206,7 +206,7 @@ class Guest:
         self.lab, self.host, self.port_id, self.mac = lab, host, port_id, mac
         run("ip", "netns", "add", self.name)
         lab.namespaces.append(self.name)
-        self._own = within(self.name, lambda: tap.opened("eth0"))
+        self._own = call_in_namespace(self.name, lambda: tap.open_tap("eth0"))
         self._files: tuple[int, int] | None = None
         self("ip", "link", "set", "lo", "up")
         self("ip", "link", "set", "eth0", "address", mac, "up")
@@ -215,7 +215,7 @@ class Guest:
         """Wait for the agent to create the port's tap, and connect to it."""
         device = f"tap{self.port_id[:11]}"
         until(lambda: self.host.wired(self.port_id), what=f"{device} of {self.name}")
-        far = within(self.host.space, lambda: tap.opened(device))
+        far = call_in_namespace(self.host.space, lambda: tap.open_tap(device))
         self._files = (self._own, far)
         self.lab.cables.connect(*self._files)
 
@@ -225,7 +225,7 @@ class Guest:
             self._files = None
 
     def __call__(self, *command: str, check: bool = True, timeout_s: float = 20.0) -> str:
-        return run(*tool(self.name, *command), check=check, timeout_s=timeout_s)
+        return run(*command_in_namespace(self.name, *command), check=check, timeout_s=timeout_s)
 
     def dhcp(self) -> str:
         """Run a DHCP client and return the address that the guest obtained."""
@@ -240,19 +240,21 @@ class Guest:
 
     def pings(self, address: str, *options: str) -> bool:
         """Return True if one of two pings gets a reply within a second."""
-        command = tool(self.name, "ping", "-q", "-W", "1", *options)
+        command = command_in_namespace(self.name, "ping", "-q", "-W", "1", *options)
         tries = ("-c", "2", "-i", "0.2", address)
         return subprocess.run((*command, *tries), capture_output=True, check=False).returncode == 0
 
     def reaches(self, address: str, port: int) -> bool:
         """Return True if a TCP connection succeeds."""
         command = ("nc", "-z", "-w", "1", address, str(port))
-        done = subprocess.run(tool(self.name, *command), capture_output=True, check=False)
+        done = subprocess.run(
+            command_in_namespace(self.name, *command), capture_output=True, check=False
+        )
         return done.returncode == 0
 
     def serve(self, port: int) -> None:
         """Listen on a TCP port, accepting all connections and discarding their data."""
-        listener = within(self.name, lambda: socket.create_server(("0.0.0.0", port)))
+        listener = call_in_namespace(self.name, lambda: socket.create_server(("0.0.0.0", port)))
         self.lab.listeners.append(listener)
 
         def drain(connection: socket.socket) -> None:
@@ -272,7 +274,9 @@ class Guest:
         """Start a background process that ends with the lab."""
         options.setdefault("stdin", subprocess.DEVNULL)
         options.setdefault("stdout", subprocess.DEVNULL)
-        process = subprocess.Popen(tool(self.name, *command), stderr=subprocess.DEVNULL, **options)
+        process = subprocess.Popen(
+            command_in_namespace(self.name, *command), stderr=subprocess.DEVNULL, **options
+        )
         self.lab.processes.append(process)
         return process
 
@@ -318,7 +322,7 @@ class Host:
         with (self.lab.directory / f"{self.name}.log").open("ab") as log:
             self.agent = subprocess.Popen(
                 (
-                    *tool(self.machine, sys.executable),
+                    *command_in_namespace(self.machine, sys.executable),
                     *("-m", "networkd.agent.main", "--data", str(self.installation.data)),
                 ),
                 cwd=ROOT,
@@ -362,7 +366,7 @@ class Host:
     def clean(self) -> None:
         """Run the network cleanup that `ringstack down` performs."""
         run(
-            *tool(self.machine, sys.executable),
+            *command_in_namespace(self.machine, sys.executable),
             *("-m", "networkd.agent.cleanup", "--data", str(self.installation.data)),
         )
 

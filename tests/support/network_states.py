@@ -10,7 +10,7 @@ from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -173,7 +173,7 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
         translate=draw(st.booleans()),
         routes=tuple(draw(st.lists(st.sampled_from(ROUTES), max_size=3, unique=True))),
         floating=tuple(
-            FloatingAddress(uuid(10, index), f"203.0.113.{100 + index}", f"10.0.0.{20 + index}")
+            FloatingIp(uuid(10, index), f"203.0.113.{100 + index}", f"10.0.0.{20 + index}")
             for index in range(draw(st.integers(0, 3)))
         ),
         forwardings=(

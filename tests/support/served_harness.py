@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from authd.app import make_app, open_authority
+from authd.app import create_app, open_service
 from authd.bootstrap import Plan, bootstrap
 from core.api.app import error_response
 from core.api.fault import Fault
@@ -50,7 +50,7 @@ class ServedSite:
             "policy_file": policy / "identity.yaml",
             "federation_file": policy / "federation.yaml",
         }
-        authority = await open_authority(site.env, site.database, site.keyring, **files)
+        authority = await open_service(site.env, site.database, site.keyring, **files)
         plan = Plan(
             admin_name="admin",
             admin_password=password,
@@ -64,7 +64,7 @@ class ServedSite:
             object_url=f"{self.url}/v1/AUTH_$(project_id)s",
         )
         await bootstrap(authority, plan)
-        site.apps["/identity"] = make_app(authority, self.url)
+        site.apps["/identity"] = create_app(authority, self.url)
 
     async def _handle(self, request: Request) -> Response:
         app = self.site.apps.get("/" + request.path.split("/")[1])

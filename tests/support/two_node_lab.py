@@ -14,7 +14,7 @@ from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace
-from networkd.agent.netns import within
+from networkd.agent.netns import call_in_namespace
 from sim.chaos.network import Network
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill
@@ -78,7 +78,7 @@ class Machines:
                 await self._cloud.log_in()
             return await self._cloud.call(method, path, body)
 
-        return within(self.network.namespace(0), lambda: asyncio.run(call()))
+        return call_in_namespace(self.network.namespace(0), lambda: asyncio.run(call()))
 
     def id_of(self, path: str, name: str) -> str:
         """Return the ID of the resource with the given name in a collection."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from core.errors import Refused
-from networkd.agent.netns import tool
+from networkd.agent.netns import command_in_namespace
 from sim.chaos import network as live_network
 from sim.chaos.network import NAMESPACES, PREFIX, Network
 
@@ -115,7 +115,7 @@ def test_nothing_is_left_behind(network: Network) -> None:
     dead.wait()
     name = f"{PREFIX}-{dead.pid}-n0"
     live_network.ip(f"netns add {name}")
-    sleeper = subprocess.Popen(tool(name, "sleep", "60"))
+    sleeper = subprocess.Popen(command_in_namespace(name, "sleep", "60"))
     deadline = time.monotonic() + 5
     while not live_network.ip(f"netns pids {name}") and time.monotonic() < deadline:
         pass

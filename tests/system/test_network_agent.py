@@ -16,12 +16,12 @@ import msgspec
 import pytest
 
 from core.runtime.netns import list_namespaces
-from networkd.agent.netns import tool, within
+from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -121,7 +121,7 @@ class Cloud:
             ),
             gateway=RouterPort(GATE, PUBLIC, "fa:16:3e:00:0e:ff", ((OWN, 24),)),
             gateway_addresses=(OUTSIDE,),
-            floating=(FloatingAddress(uuid(0x30, 1), FLOATING, IPS[A1]),),
+            floating=(FloatingIp(uuid(0x30, 1), FLOATING, IPS[A1]),),
             forwardings=(
                 Forwarding(uuid(0x31, 1), FORWARDED, "tcp", (2222, 2222), IPS[A2], (22, 22)),
             ),
@@ -193,12 +193,12 @@ class Site:
 
     def outside(self, *command: str, check: bool = True) -> str:
         """Run a command on the first machine, which acts as the outside world."""
-        return run(*tool(self.one.machine, *command), check=check)
+        return run(*command_in_namespace(self.one.machine, *command), check=check)
 
     def comes_in(self, address: str, port: int) -> bool:
         """Return True if a TCP connection from outside succeeds."""
         command = ("nc", "-z", "-w", "1", address, str(port))
-        done = subprocess.run(tool(self.one.machine, *command), check=False)
+        done = subprocess.run(command_in_namespace(self.one.machine, *command), check=False)
         return done.returncode == 0
 
 
@@ -242,7 +242,7 @@ def advertised(guest: Guest) -> str:
     solicit = b"\x01abc" + client + ia_na + struct.pack("!HHH", 8, 2, 0)
     index = int(guest("ip", "-o", "link", "show", "eth0").partition(":")[0])
     until(lambda: "tentative" not in guest("ip", "-6", "addr", "show", "eth0"))
-    with within(
+    with call_in_namespace(
         guest.name, lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
     ) as client_socket:
         client_socket.bind(("::", 546))
@@ -288,7 +288,7 @@ def test_guests_have_egress_and_are_reachable_by_floating_ip(site: Site) -> None
 def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
     """Connections to the previous guest end, while other connections are unaffected."""
     a1, a3 = site.guests[A1], site.guests[A3]
-    listener = within(site.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
+    listener = call_in_namespace(site.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
     inward, shared = Talk(site.one.machine, FLOATING, 22), Talk(a3.name, OUTSIDE, 7002)
     assert inward.goes_on()
     router = site.cloud.router
@@ -309,7 +309,7 @@ def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
 
 def observed_source_addresses(site: Site, port_ids: dict[str, str]) -> dict[str, str]:
     """Return the source address that the outside world sees for each guest."""
-    listener = within(site.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
+    listener = call_in_namespace(site.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
     sources = {}
     with listener:
         listener.settimeout(5)
@@ -345,7 +345,7 @@ def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
     assert f"/compute/metadata/{A3}/" in a3(*asks, url)
     code = ("-o", "/dev/null", "-w", "%{http_code}")
     assert a3(*asks, *code, "--path-as-is", "http://169.254.169.254/../x") == "404"
-    holding = [within(a3.name, socket.socket) for _ in range(20)]
+    holding = [call_in_namespace(a3.name, socket.socket) for _ in range(20)]
     for idle_socket in holding:
         idle_socket.settimeout(0.2)
     connected = [probe.connect_ex(("169.254.169.254", 80)) == 0 for probe in holding]
@@ -390,7 +390,7 @@ class Talk:
     """A TCP connection that tests probe for liveness."""
 
     def __init__(self, namespace: str, address: str, port: int) -> None:
-        self.socket = within(
+        self.socket = call_in_namespace(
             namespace, lambda: socket.create_connection((address, port), timeout=2)
         )
 
@@ -469,7 +469,10 @@ def passes(sender: Guest, receiver: Guest, frame: bytes) -> bool:
         raw_socket.bind(("eth0", 0))
         return raw_socket
 
-    with within(sender.name, packet) as mouth, within(receiver.name, packet) as ear:
+    with (
+        call_in_namespace(sender.name, packet) as mouth,
+        call_in_namespace(receiver.name, packet) as ear,
+    ):
         ear.settimeout(0.25)
         mouth.send(frame)
         deadline = time.monotonic() + 0.25
@@ -612,7 +615,7 @@ def carried(
     """Run a transfer while `during` executes, and return its statistics."""
     import threading
 
-    listener = within(namespace, lambda: socket.create_server((address, 7001)))
+    listener = call_in_namespace(namespace, lambda: socket.create_server((address, 7001)))
     with listener:
         sender.start(sys.executable, "-c", SENDER, address, "7001", "3")
         transfer = Transfer(listener)
@@ -661,7 +664,7 @@ def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
     def change() -> None:
         for number in range(10):
             site.set_group(WEB, *ANY, Rule("ingress", "IPv4", "tcp", 1000 + number, None))
-            extra = FloatingAddress(uuid(0x30, 2), f"203.0.113.{100 + number}", IPS[A3])
+            extra = FloatingIp(uuid(0x30, 2), f"203.0.113.{100 + number}", IPS[A3])
             floating = (*site.cloud.router.floating[:1], extra)
             site.cloud.router = msgspec.structs.replace(site.cloud.router, floating=floating)
             site.make()
@@ -682,7 +685,7 @@ def test_agent_restart_restores_missing_configuration(site: Site) -> None:
     run("ip", "-n", router, "addr", "del", f"{FLOATING}/32", "dev", f"port{GATE[:11]}")
     run("ip", "-n", space, "link", "del", f"leg{LEG_A[:11]}")
     run("ip", "-n", space, "link", "del", f"leg{DA1[:11]}")
-    run(*tool(space, "nft", "flush", "ruleset"))
+    run(*command_in_namespace(space, "nft", "flush", "ruleset"))
     site.one.stop()
     site.one.api.report = None
     site.one.start()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from networkd.agent.netns import tool, within
+from networkd.agent.netns import call_in_namespace, command_in_namespace
 from tests.support.network_cloud import Cloud, cloud
 from tests.support.network_lab import Guest, Host, run, until
 
@@ -63,7 +63,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def resolves(guest: Guest, name: str) -> bool:
     """Return True if the guest's DNS server resolves a name."""
     server = Path(f"{guest.lab.directory}/guest.dns").read_text().split()[0]
-    command = tool(guest.name, "busybox", "nslookup", "-type=a", name, server)
+    command = command_in_namespace(guest.name, "busybox", "nslookup", "-type=a", name, server)
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
@@ -104,7 +104,7 @@ def test_external_port_range_forwards_to_one_internal_port(site: Site) -> None:
     def connects(port: int) -> bool:
         address = (forwarding["floating_ip_address"], port)
         try:
-            within(machine, lambda: socket.create_connection(address, 2)).close()
+            call_in_namespace(machine, lambda: socket.create_connection(address, 2)).close()
         except OSError:
             return False
         return True
@@ -202,8 +202,10 @@ def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
         # Simulate a guest that ignores the MTU option or got its lease when the MTU was larger.
         for guest in guests:
             guest("ip", "link", "set", "eth0", "mtu", "1500")
-        listener = within(guests[1].name, lambda: socket.create_server(("0.0.0.0", 80)))
-        sender = within(guests[0].name, lambda: socket.create_connection((address, 80), 5))
+        listener = call_in_namespace(guests[1].name, lambda: socket.create_server(("0.0.0.0", 80)))
+        sender = call_in_namespace(
+            guests[0].name, lambda: socket.create_connection((address, 80), 5)
+        )
         with listener, sender, listener.accept()[0] as connection:
             connection.settimeout(5)
             sender.sendall(b"x" * 30_000)
@@ -243,11 +245,13 @@ def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
     with cloud(tmp_path) as network_cloud:
         host = network_cloud.hosts[0]
         far = world(host, f"{network_cloud.lab.prefix}-world")
-        subprocess.run(tool(host.machine, "nft", "-f", "-"), input=DOCKER.encode(), check=True)
+        subprocess.run(
+            command_in_namespace(host.machine, "nft", "-f", "-"), input=DOCKER.encode(), check=True
+        )
         resolver = ("dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv")
         resolver += ("--no-hosts", "--pid-file=", "--local=/example/")
         resolver += ("--address=/world.example/198.51.100.7",)
-        network_cloud.lab.processes.append(subprocess.Popen(tool(far, *resolver)))
+        network_cloud.lab.processes.append(subprocess.Popen(command_in_namespace(far, *resolver)))
         site = Site(network_cloud)
         assert site.guest.pings(OUTSIDE)
         assert not site.guest.pings(WORLD)
@@ -258,10 +262,10 @@ def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
         until(lambda: resolves(site.guest, "world.example"), PATIENCE_S, "a name of the world")
         run("ip", "-n", host.machine, "link", "set", "eth0", "down")
         run("ip", "-n", host.machine, "link", "set", "eth0", "name", "docker0", "up")
-        assert run(*tool(host.machine, "ping", "-c", "1", "-W", "2", WORLD))
+        assert run(*command_in_namespace(host.machine, "ping", "-c", "1", "-W", "2", WORLD))
         # Docker's containers stay as isolated as Docker made them.
         assert not site.guest.pings(WORLD)
         host.stop()
         host.clean()
-        left = run(*tool(host.machine, "nft", "list", "ruleset"))
+        left = run(*command_in_namespace(host.machine, "nft", "list", "ruleset"))
         assert "172.24.4" not in left

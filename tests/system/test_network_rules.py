@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from networkd.agent.dnsmasq import configuration
-from networkd.agent.netns import tool
+from networkd.agent.netns import command_in_namespace
 from networkd.contract import HostState
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Plan
@@ -45,7 +45,7 @@ def test_nft_accepts_every_ruleset(namespace: str, state: HostState) -> None:
     """Rules with all protocols, ranges, remote groups, pairs and NAT load into the kernel."""
     for text in rules_of(plan(state, GROUND)):
         done = subprocess.run(
-            tool(namespace, "nft", "-f", "-"),
+            command_in_namespace(namespace, "nft", "-f", "-"),
             input=text,
             capture_output=True,
             text=True,
@@ -56,7 +56,7 @@ def test_nft_accepts_every_ruleset(namespace: str, state: HostState) -> None:
 
 def nft(namespace: str, *arguments: str, text: str = "") -> str:
     done = subprocess.run(
-        tool(namespace, "nft", *arguments),
+        command_in_namespace(namespace, "nft", *arguments),
         input=text,
         capture_output=True,
         text=True,

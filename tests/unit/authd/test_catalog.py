@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from authd.bootstrap import add_new_services, follow_address
+from authd.bootstrap import add_new_services, update_endpoint_address
 from tests.support.identity_harness import IdentityHarness
 
 NUMBERS = itertools.count()
@@ -51,10 +51,10 @@ def test_endpoints_follow_a_change_of_the_machines_address(site: IdentityHarness
         identity_url=site.plan.identity_url.replace("cloud.test:5000", "10.0.0.1:6000"),
         object_url="http://10.0.0.1:9999/v1/AUTH_$(project_id)s",
     )
-    site.run(follow_address(site.authority, moved, ["cloud.test:5000"]))
+    site.run(update_endpoint_address(site.authority, moved, ["cloud.test:5000"]))
     unchanged = {url for url in before if ":8080/" in url}
     assert urls() == {moved.identity_url, *unchanged}
-    site.run(follow_address(site.authority, site.plan, ["10.0.0.1:6000"]))
+    site.run(update_endpoint_address(site.authority, site.plan, ["10.0.0.1:6000"]))
     assert urls() == before
 
 

@@ -12,7 +12,7 @@ import pytest
 from authd.accounts import members, numbers
 from authd.token import revocations
 from authd.token.lookups import Lookups
-from authd.token.revocation_feed import Followers
+from authd.token.revocation_feed import RevocationFeed
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
 from core.auth.keyring import Keyring
@@ -32,13 +32,15 @@ class Line:
     def __init__(self, site: IdentityHarness) -> None:
         self.site = site
         self.address = f"unix:{site.directory}/apid.sock"
-        self.followers: Followers | None = None
+        self.followers: RevocationFeed | None = None
         keyring = Keyring(site.directory / "keys")
         keyring.load()
         self.link = IdentityLink(site.env, self.address, KEY, keyring)
 
     async def serve(self) -> None:
-        self.followers = Followers(self.site.authority, KEY, Lookups(self.site.authority).table())
+        self.followers = RevocationFeed(
+            self.site.authority, KEY, Lookups(self.site.authority).table()
+        )
         await self.followers.listen(self.address)
 
     def die(self) -> None:
@@ -178,7 +180,7 @@ def test_project_domain_and_account_number_are_looked_up(fresh: IdentityHarness)
             assert await line.link.domain_of(project) == domain
             number = await line.link.account_number(project)
             async with fresh.database.read() as db:
-                assert await numbers.project_of(db, number) == project
+                assert await numbers.get_project_id(db, number) == project
             assert await line.link.account_number("none") == ""
 
     fresh.run(play())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bench.metering import statistics_of
-from computed.agent.readings import Busy, of_parts, of_server
+from computed.agent.readings import CpuSample, device_readings, server_readings
 from meterd.collection.meters import OF_SERVERS, names_of
 
 # These come from the flavor, not from the host.
@@ -12,7 +12,7 @@ OF_FLAVORS = {"disk.root.size", "disk.ephemeral.size"}
 
 def test_a_simulated_guest_has_all_meters() -> None:
     stats = statistics_of("tap1")
-    readings = [of_server("s", stats, Busy(0, 0), 1), *of_parts("s", stats)]
+    readings = [server_readings("s", stats, CpuSample(0, 0), 1), *device_readings("s", stats)]
     assert {name for reading in readings for name in reading.values} == set(
         names_of(OF_SERVERS)
     ) - OF_FLAVORS

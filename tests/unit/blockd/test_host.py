@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from blockd.agent import wire
-from blockd.agent.export_manager import Host
-from blockd.agent.exports_file import read_served
+from blockd.agent.export_manager import ExportManager
+from blockd.agent.exports_file import read_exports_file
 from blockd.agent.main import last_port
-from blockd.agent.rpc import Calls, DaemonExports
+from blockd.agent.rpc import DaemonExports, RpcServer
 from blockd.agent.spool import Spool
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import Limits
@@ -37,7 +37,9 @@ class Node:
         self.root = root
         self.volumes = volumes
         self.server = NbdServer(root / "nbd")
-        self.host = Host(volumes, self.server, root / "exports.json", node="n1", key=b"key")
+        self.host = ExportManager(
+            volumes, self.server, root / "exports.json", node="n1", key=b"key"
+        )
 
     async def client(self, name: str) -> NbdClient:
         client = await NbdClient.connect(self.server.socket(name))
@@ -330,7 +332,7 @@ def test_control_socket_carries_calls_and_errors(tmp_path: Path) -> None:
 
     async def work(node: Node) -> None:
         env = RealEnv()
-        calls = Calls(env, KEY, node.host)
+        calls = RpcServer(env, KEY, node.host)
         address = f"unix:{tmp_path}/control.sock"
         await calls.frames.listen(address)
         exports = DaemonExports(env, address, KEY)
@@ -568,10 +570,10 @@ def test_single_bit_flip_in_exports_file_is_corrected(tmp_path: Path) -> None:
     async def work(node: Node) -> None:
         await node.host.open(OpenCall("a", "v"))
         path = node.root / "exports.json"
-        served, data = read_served(path), path.read_bytes()
+        served, data = read_exports_file(path), path.read_bytes()
         for at, byte in enumerate(data):
             path.write_bytes(data[:at] + bytes((byte ^ 1 << at % 8,)) + data[at + 1 :])
-            assert read_served(path) == served
+            assert read_exports_file(path) == served
 
     on_node(tmp_path, work)
 

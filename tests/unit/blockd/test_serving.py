@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from blockd.contract import Limits
-from blockd.operations.stale_exports import end_leftovers
+from blockd.operations.stale_exports import close_stale
 from blockd.volume_api import VolumeAPI
 from tests.support.block_harness import BlockStorageHarness
 from tests.unit.blockd.test_attachments import attach, status
@@ -132,8 +132,8 @@ def test_leftover_export_without_attachment_is_closed(site: BlockStorageHarness)
     for name, volume in (("late", volumes[1]), ("of a guest", volumes[2])):
         site.run(beta.open(volume, name, read_only=False, limits=Limits(), after=""))
     beta.clients["of a guest"] = 1
-    left = site.run(end_leftovers(site.service, {}))
+    left = site.run(close_stale(site.service, {}))
     assert left == {"node1": set(), "beta": {"late"}}
     assert len(beta.open_ones) == 3
-    site.run(end_leftovers(site.service, left))
+    site.run(close_stale(site.service, left))
     assert set(beta.open_ones) == {attachment_id, "of a guest"}

@@ -61,7 +61,7 @@ def test_reading_stops_at_the_first_torn_record(records: list[Record], data: st.
         ]
         start = sum(map(len, pieces[:hit]))
         # One flipped bit turns the magic into the earlier release's, whose records mean the same.
-        renamed = spoiled.startswith(spools.EARLIER, start)
+        renamed = spoiled.startswith(spools.PREVIOUS_MAGIC, start)
         assert decoded == (records if renamed else records[:hit])
 
 

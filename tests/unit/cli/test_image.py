@@ -14,7 +14,14 @@ from rich.console import Console
 
 from cli.services.image import format_of, located, pair
 from core.errors import Refused, RingstackError
-from imaged.simplestreams import Disk, disks, document, inside, product_files, root_of
+from imaged.simplestreams import (
+    Disk,
+    check_relative_path,
+    disks,
+    parse_document,
+    product_files,
+    root_of,
+)
 from tests.support import disk_images as made
 from tests.support.web_server import WebServer
 
@@ -112,7 +119,7 @@ def test_unsafe_image_files_are_not_uploaded(tmp_path: Path) -> None:
 @pytest.mark.parametrize("path", ["../x", "/etc/passwd", "http://x/y", "a/../../x", "", "a\\b"])
 def test_paths_outside_the_mirror_are_rejected(path: str) -> None:
     with pytest.raises(Refused):
-        inside(path)
+        check_relative_path(path)
 
 
 def test_mirror_root_is_derived_from_the_url() -> None:
@@ -141,7 +148,7 @@ def test_arbitrary_json_is_parsed_or_rejected(body: object, kind: str) -> None:
     """Only Refused may be raised, and no returned path may leave the mirror."""
     payload = {**body, "format": kind} if isinstance(body, dict) else body
     try:
-        read = document(json.dumps(payload).encode())
+        read = parse_document(json.dumps(payload).encode())
         paths = [*product_files(read), *(disk.path for disk in disks(read))]
     except Refused:
         return
@@ -151,5 +158,5 @@ def test_arbitrary_json_is_parsed_or_rejected(body: object, kind: str) -> None:
 def test_invalid_documents_are_rejected() -> None:
     for raw in (b"", b"{", b"[]", b"{}", b'{"format": "x"}'):
         with pytest.raises(Refused):
-            document(raw)
+            parse_document(raw)
     assert Disk("p", "v", "t", "x", "", 0).path == "x"

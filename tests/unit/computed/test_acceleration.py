@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from computed.agent.acceleration import KVM, best, remembered
+from computed.agent.acceleration import KVM, detect_accelerator, read_cached_accelerator
 from core.real import boot_id
 
 
 def test_detected_accelerator_is_cached(tmp_path: Path) -> None:
     """The result is cached only if the KVM device was accessible."""
     cache_file = tmp_path / "cache" / "accelerator"
-    verdict = asyncio.run(best(cache_file))
+    verdict = asyncio.run(detect_accelerator(cache_file))
     assert verdict in {"kvm", "qemu"}
     tried = os.access(KVM, os.R_OK | os.W_OK)
-    assert remembered(cache_file, boot_id().decode()) == (verdict if tried else "")
+    assert read_cached_accelerator(cache_file, boot_id().decode()) == (verdict if tried else "")
 
 
 @pytest.mark.parametrize(
@@ -28,4 +28,4 @@ def test_detected_accelerator_is_cached(tmp_path: Path) -> None:
 def test_cache_is_valid_only_for_the_current_boot(tmp_path: Path, text: str, found: str) -> None:
     """Malformed or stale cache contents are ignored."""
     (tmp_path / "known").write_text(text)
-    assert remembered(tmp_path / "known", "now") == found
+    assert read_cached_accelerator(tmp_path / "known", "now") == found

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from websockets.asyncio.client import connect
 
 from computed.agent.fake_hypervisor import GREETING, PROMPT
-from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
+from computed.console_proxy import CONNECTIONS_PER_TOKEN_MAX, ConsoleProxy, read_static_file
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound
@@ -129,7 +129,7 @@ def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
     async def work() -> None:
         url = f"ws://{consoles.at}{path}"
         async with contextlib.AsyncExitStack() as stack:
-            for _ in range(JOINED_MAX):
+            for _ in range(CONNECTIONS_PER_TOKEN_MAX):
                 client = await stack.enter_async_context(connect(url))
                 assert await client.recv() == GREETING
             await ends(url, 1013)
@@ -166,8 +166,8 @@ def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
 
 
 def test_console_page_is_served() -> None:
-    assert b"noVNC" in file_of("vnc_auto.html")[1]
-    assert file_of("console.js")[0] == "text/javascript"
+    assert b"noVNC" in read_static_file("vnc_auto.html")[1]
+    assert read_static_file("console.js")[0] == "text/javascript"
 
 
 @given(
@@ -178,7 +178,7 @@ def test_console_page_is_served() -> None:
 def test_static_paths_cannot_escape(parts: list[str]) -> None:
     """CVE-2021-3654 and similar: only the console page's own files are served."""
     try:
-        kind, _ = file_of("/".join(parts))
+        kind, _ = read_static_file("/".join(parts))
     except (NotFound, ValueError):
         return
     assert kind == "text/javascript"
@@ -189,4 +189,4 @@ def test_double_slash_path_does_not_redirect() -> None:
     """CVE-2021-3654: `//evil.example/%2e%2e`."""
     for path in ("/evil.example/%2e%2e", "//evil.example/..", "//evil.example/vnc.html/.."):
         with pytest.raises(NotFound):
-            file_of(path)
+            read_static_file(path)

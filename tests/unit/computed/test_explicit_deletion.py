@@ -62,7 +62,7 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
 
     async def unknown_guests() -> list[str]:
         async with small.database.read() as db:
-            return [name for row in await hosts.everyone(db) for name in row["unknown_guests"]]
+            return [name for row in await hosts.list_all(db) for name in row["unknown_guests"]]
 
     assert small.run(unknown_guests()) == [new]
     assert small.call("DELETE", f"/servers/{old}").status == 204
@@ -104,7 +104,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
 
     async def remembered() -> dict[str, set[str]]:
         async with small.database.read() as db:
-            return await sent_state.of_host(db, host)
+            return await sent_state.load_for_host(db, host)
 
     assert list(small.run(remembered())) == [name]
     small.begin()  # Start other work, so that `settle` has something to wait for.

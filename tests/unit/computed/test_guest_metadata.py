@@ -173,7 +173,7 @@ def test_disks_from_older_releases_keep_their_serial_number(small: ComputeHarnes
         return disk_element(domain_of(small, server_id).disks[0]).findtext("serial")
 
     server_id = small.boot()["id"]
-    (disk,) = small.volumes.do(lambda db: servers.disks_of(db, server_id))
+    (disk,) = small.volumes.do(lambda db: servers.get_disks(db, server_id))
     assert serial() == disk["volume_id"]
     small.volumes.do(lambda db: rows.update(db, servers.DISKS, disk["id"], {"serial_chars": 20}))
     small.act(server_id, "os-stop")

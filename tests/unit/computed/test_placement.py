@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from computed.placement.candidates import Group, Offer, candidates
+from computed.placement.candidates import Group, ProviderSummary, candidates
 from computed.scheduler import filters
 from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from tests.support.compute_harness import ComputeHarness
@@ -132,7 +132,7 @@ def test_scheduler_picks_the_roomiest_host_that_fits(rooms: list[int], wanted: i
 @given(rooms=st.lists(st.integers(0, 8), min_size=1, max_size=4), wanted=st.integers(1, 8))
 def test_candidates_never_exceed_the_inventory(rooms: list[int], wanted: int) -> None:
     offers = [
-        Offer(
+        ProviderSummary(
             f"p{at}", "root", None, {"VCPU": Inventory(room, 0)}, {}, {}, frozenset(), frozenset()
         )
         for at, room in enumerate(rooms)

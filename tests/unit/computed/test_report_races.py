@@ -43,7 +43,7 @@ def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -
     small.run_until_idle()
 
     def unplugged() -> bool:
-        disk_rows = small.volumes.do(lambda db: servers.disks_of(db, name))
+        disk_rows = small.volumes.do(lambda db: servers.get_disks(db, name))
         return [disk["connection"] for disk in disk_rows if not disk["hidden"]] == [None]
 
     with small.at_work() as call_hosts:

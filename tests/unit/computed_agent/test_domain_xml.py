@@ -9,10 +9,9 @@ from lxml import etree
 from msgspec.structs import replace
 
 from computed.agent import disk_resize
-from computed.agent.config_drive import decoded
+from computed.agent.config_drive import decode_files
 from computed.agent.domain_xml import (
-    Surroundings,
-    as_now,
+    HostSettings,
     config_drive_path,
     console_socket,
     device_xml,
@@ -21,15 +20,16 @@ from computed.agent.domain_xml import (
     domain_xml,
     serial_log,
     serial_socket,
+    serialize_xml,
     target_of,
-    text_of,
+    with_current_paths,
     with_disk,
 )
 from computed.contract import Disk, Domain, Interface
 from computed.guest import image_properties
 from core.errors import Corrupt, Refused, Unavailable
 
-AROUND = Surroundings("qemu", "/data/compute/m")
+AROUND = HostSettings("qemu", "/data/compute/m")
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
 texts = st.text(st.characters(min_codepoint=32, blacklist_categories=["Cs"], max_codepoint=0xFFFD))
 
@@ -131,7 +131,7 @@ def test_devices_are_looked_up_by_id() -> None:
     assert element is not None
     assert etree.fromstring(element).find("target").get("dev") == "vda"
     assert device_xml(xml, "interface", "aa") is None
-    assert text_of(disk_element(disks[0])) in xml
+    assert serialize_xml(disk_element(disks[0])) in xml
 
 
 @given(st.text(max_size=200))
@@ -158,12 +158,12 @@ def test_remote_and_read_only_disks() -> None:
 )
 def test_config_drive_rejects_unsafe_file_names(name: str) -> None:
     with pytest.raises(Refused):
-        decoded({name: ""})
+        decode_files({name: ""})
 
 
 def test_config_drive_rejects_content_that_is_not_base64() -> None:
     with pytest.raises(Refused):
-        decoded({"openstack/latest/user_data": "#!/bin/sh"})
+        decode_files({"openstack/latest/user_data": "#!/bin/sh"})
 
 
 class Monitor:
@@ -209,27 +209,27 @@ class Monitor:
 def test_resize_preserves_the_node_names_known_to_libvirt() -> None:
     """This also holds if an earlier attempt left a spare node behind."""
     monitor, disk = Monitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    monitor.nodes["libvirt-1-storage" + disk_resize.SPARE] = None
+    monitor.nodes["libvirt-1-storage" + disk_resize.TEMPORARY_NODE_SUFFIX] = None
     for _ in range(2):
-        disk_resize.tell(monitor, disk)
+        disk_resize.notify_guest(monitor, disk)
         assert monitor.size == 7
         assert monitor.nodes == {
             "libvirt-1-storage": None,
             "libvirt-1-format": "libvirt-1-storage",
         }
     with pytest.raises(Unavailable):
-        disk_resize.tell(monitor, Disk("v", "other", "vda", "x", "/s"))
+        disk_resize.notify_guest(monitor, Disk("v", "other", "vda", "x", "/s"))
 
 
 def test_resize_succeeds_on_retry_after_failing_at_any_step() -> None:
     """The block daemon may restart at any step, leaving the disk on either connection."""
     disk = Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    disk_resize.tell(reference := Monitor(), disk)
+    disk_resize.notify_guest(reference := Monitor(), disk)
     for step in range(1, reference.count + 1):
         monitor = Monitor(fails_at=step)
         with pytest.raises(Unavailable):
-            disk_resize.tell(monitor, disk)
-        disk_resize.tell(monitor, disk)
+            disk_resize.notify_guest(monitor, disk)
+        disk_resize.notify_guest(monitor, disk)
         assert (monitor.size, monitor.nodes) == (7, reference.nodes), step
 
 
@@ -243,14 +243,14 @@ def test_domain_xml_is_updated_after_the_cloud_is_moved() -> None:
         Disk("w", "a2", "vdb", "y", "/s"),
     )
     xml = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), AROUND)
-    assert as_now(xml, (near, far), files) is None
-    moved = Surroundings("qemu", "/srv/data/compute/m")
+    assert with_current_paths(xml, (near, far), files) is None
+    moved = HostSettings("qemu", "/srv/data/compute/m")
     moved_files = [path.replace(AROUND.directory, moved.directory) for path in files]
     moved_files.append(config_drive_path(moved.directory, SERVER))
     near = replace(near, unix_socket="/srv/data/run/nbd/1.sock")
     far = replace(far, unix_socket="", host="10.0.0.2", port=10809)
     expected = domain_xml(Domain(SERVER, "i", 64, 1, (near, far), config_drive={"a": ""}), moved)
-    assert as_now(xml, (near, far), moved_files) == expected
+    assert with_current_paths(xml, (near, far), moved_files) == expected
 
 
 def test_rescue_disk_boots_first() -> None:
@@ -276,7 +276,7 @@ def test_rescue_disk_boots_first() -> None:
         for disk in rescued.findall("devices/disk"):
             if disk.findtext("serial") == "volume-3":
                 disk.getparent().remove(disk)
-        xml = text_of(rescued)
+        xml = serialize_xml(rescued)
     assert [element.get("order") for element in etree.fromstring(xml).iterfind(".//boot")] == [
         "2",
         "3",

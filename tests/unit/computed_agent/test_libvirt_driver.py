@@ -10,8 +10,13 @@ from pathlib import Path
 import pytest
 
 from computed.agent import libvirt_loader
-from computed.agent.domain_xml import Surroundings
-from computed.agent.libvirt_driver import LASTING, THREADS, LibvirtHypervisor, connected
+from computed.agent.domain_xml import HostSettings
+from computed.agent.libvirt_driver import (
+    SLOW_CALL_THREADS,
+    THREADS,
+    LibvirtHypervisor,
+    connect_console,
+)
 from computed.contract import Capacity
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
@@ -31,10 +36,10 @@ def test_connecting_to_a_busy_serial_socket_does_not_block(tmp_path: Path) -> No
     with socket.socket(socket.AF_UNIX) as line:
         line.bind(path)
         line.listen(0)
-        first = connected(path)
+        first = connect_console(path)
         assert first.getblocking()
         with pytest.raises(NotFound):
-            connected(path)
+            connect_console(path)
         first.close()
 
 
@@ -46,9 +51,9 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
     """
 
     async def work() -> None:
-        around, over = Surroundings("test", str(tmp_path)), threading.Event()
+        around, over = HostSettings("test", str(tmp_path)), threading.Event()
         hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", around, CAPACITY)
-        executors = [None] * THREADS + [hypervisor._lasting] * LASTING
+        executors = [None] * THREADS + [hypervisor._lasting] * SLOW_CALL_THREADS
         waiting = [
             asyncio.create_task(hypervisor._run(over.wait, executor)) for executor in executors
         ]
@@ -91,7 +96,7 @@ def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
             pass
 
     async def work() -> None:
-        hypervisor = LibvirtHypervisor(RealEnv(), "", Surroundings("", ""), CAPACITY)
+        hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
         hypervisor._connection = Connection()
         try:
             if gone:
@@ -132,7 +137,7 @@ def test_resume_wakes_a_guest_that_suspended_itself() -> None:
             pass
 
     async def work() -> None:
-        hypervisor = LibvirtHypervisor(RealEnv(), "", Surroundings("", ""), CAPACITY)
+        hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
         hypervisor._connection = Connection()
         await hypervisor.resume("s1")
         hypervisor.close()

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from authd.credential.access_keys import holder_of, signer_of
+from authd.credential.access_keys import get_key_holder, get_signer
 from tests.support.iam_harness import IamSite, Key, document_of
 
 READ = document_of(Action="s3:GetObject")
@@ -21,7 +21,7 @@ def code(response: dict[str, Any]) -> str:
 
 def rights(site: IamSite, key: Key) -> Any:
     """Return the policy documents that apply to a key, or None if the key is invalid."""
-    key_holder = site.run(holder_of(site.authority, key.access, key.token or ""))
+    key_holder = site.run(get_key_holder(site.authority, key.access, key.token or ""))
     return None if key_holder is None else key_holder.policies
 
 
@@ -54,7 +54,7 @@ def test_user_has_inline_attached_and_group_policies(site: IamSite) -> None:
 def test_iam_users_have_no_rights_in_other_services(site: IamSite) -> None:
     """Services that require roles do not recognise IAM users, and they cannot manage IAM."""
     key = site.user("eve", Action="*")
-    assert site.run(signer_of(site.authority, key.access)) is None
+    assert site.run(get_signer(site.authority, key.access)) is None
     assert site.aws("GetUser", key)["User"]["UserName"] == "eve"
     for action, parameters in (
         ("ListUsers", {}),
@@ -214,7 +214,7 @@ def test_deleting_a_project_deletes_its_users(site: IamSite) -> None:
     """The users' keys also stop working."""
     other = manager(site, "gone")
     key = site.user("ann", key=other, Action="*")
-    project = site.run(holder_of(site.authority, other.access)).identity.project_id
+    project = site.run(get_key_holder(site.authority, other.access)).identity.project_id
     assert site.admin("DELETE", f"/v3/projects/{project}").status == 204
     assert rights(site, key) is None
     assert code(site.aws("GetCallerIdentity", key)) == "InvalidClientTokenId"

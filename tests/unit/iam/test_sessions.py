@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from authd.accounts import sessions
-from authd.credential.access_keys import holder_of
+from authd.credential.access_keys import get_key_holder
 from proxy.access.condition import KEYS
 from tests.support.iam_harness import IamSite, Key, document_of
 from tests.unit.iam.test_iam import code, manager
@@ -22,7 +22,7 @@ def key_of(response: dict[str, Any]) -> Key:
 
 
 def holder(site: IamSite, key: Key) -> Any:
-    return site.run(holder_of(site.authority, key.access, key.token or ""))
+    return site.run(get_key_holder(site.authority, key.access, key.token or ""))
 
 
 def role(site: IamSite, trusted: str, key: Key | None = None, **more: Any) -> str:
@@ -68,7 +68,7 @@ def test_session_token_works_only_with_its_own_key(site: IamSite, part: str) -> 
     mixed = first._replace(**{part: getattr(other, part)})
     expected = "SignatureDoesNotMatch" if part == "secret" else "InvalidClientTokenId"
     assert code(site.aws("GetCallerIdentity", mixed)) == expected
-    assert sessions.opened(site.authority.vault, first.access, "x" * 9000) is None
+    assert sessions.decrypt_session(site.authority.vault, first.access, "x" * 9000) is None
 
 
 def test_cross_account_role_needs_trust_and_permission(site: IamSite) -> None:

@@ -15,7 +15,7 @@ from imaged import job_queue
 from imaged.db import images
 from imaged.image_api import ImageAPI, Location
 from imaged.job_queue import JOBS
-from imaged.worker import SIDE_BY_SIDE
+from imaged.worker import CONCURRENT_JOBS
 from tests.support.image_harness import MIB, PROJECTS, ImageHarness
 
 RAW = {"name": "made", "disk_format": "raw", "container_format": "bare"}
@@ -213,7 +213,7 @@ def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
             hashing = job_queue.job(site.library, job_queue.HASH, f"{number}", owner)
             await job_queue.add(db, site.library, hashing)
         await api.fill(db, image, source)
-        claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), SIDE_BY_SIDE)
+        claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), CONCURRENT_JOBS)
         return [row["kind"] for row in claimed]
 
     assert job_queue.ADOPT in writing(site, begin)

@@ -11,7 +11,7 @@ import pytest
 from core.http.download import Download
 from core.sql.rows import Row
 from imaged.db import images
-from imaged.ingest.importer import telling
+from imaged.ingest.importer import with_progress
 from tests.support import disk_images as made
 from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageHarness
 from tests.support.web_server import WebServer
@@ -83,7 +83,7 @@ def test_task_reports_download_progress(site: ImageHarness) -> None:
 
     async def take(length: int | None) -> int:
         download = Download(length, pieces())
-        return sum([len(chunk) async for chunk in telling(site.library, task_id, download)])
+        return sum([len(chunk) async for chunk in with_progress(site.library, task_id, download)])
 
     image = site.fetch("http://does-not.invalid/image")
     task_id = site.call("GET", f"/v2/images/{image['id']}/tasks").body["tasks"][0]["id"]

@@ -18,7 +18,7 @@ def test_project_limits_override_the_defaults(site: ImageHarness) -> None:
     def of(project: str) -> dict[str, int]:
         async def work() -> dict[str, int]:
             async with site.database.read() as db:
-                return await limits.of_project(db, PROJECTS[project])
+                return await limits.get_project_limits(db, PROJECTS[project])
 
         project_limits: dict[str, int] = site.run(work())
         return project_limits

@@ -10,11 +10,11 @@ from imaged import states
 
 def test_every_state_can_be_left_except_deleted() -> None:
     """An image can be deleted from any other state."""
-    for status, followers in states.FOLLOWERS.items():
+    for status, followers in states.TRANSITIONS.items():
         assert (states.DELETED in followers) is (status != states.DELETED)
-        for to in states.FOLLOWERS:
+        for to in states.TRANSITIONS:
             if to in followers:
-                states.check_move(status, to)
+                states.check_transition(status, to)
             else:
                 with pytest.raises(Fault):
-                    states.check_move(status, to)
+                    states.check_transition(status, to)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from computed.agent.meters import Meters, measure_forever, next_poll_us
 from computed.agent.outbox import BATCHES_MAX, Outbox
-from computed.agent.readings import Busy, cpu_util, of_parts, of_server
+from computed.agent.readings import CpuSample, cpu_util, device_readings, server_readings
 from core.errors import Corrupt
 from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
@@ -21,41 +21,46 @@ MINUTE_US = 60_000_000
 
 
 def test_cpu_util_is_a_share_of_all_vcpus() -> None:
-    before = Busy(0, 5)
-    assert cpu_util(before, Busy(MINUTE_US, 5 + 60 * 10**9), 2) == 50
+    before = CpuSample(0, 5)
+    assert cpu_util(before, CpuSample(MINUTE_US, 5 + 60 * 10**9), 2) == 50
 
 
 @pytest.mark.parametrize(
     ("before", "now"),
     [
-        (None, Busy(MINUTE_US, 5)),
-        (Busy(0, 100), Busy(MINUTE_US, 5)),  # The guest has restarted since the last reading.
-        (Busy(MINUTE_US, 1), Busy(MINUTE_US, 5)),
+        (None, CpuSample(MINUTE_US, 5)),
+        (
+            CpuSample(0, 100),
+            CpuSample(MINUTE_US, 5),
+        ),  # The guest has restarted since the last reading.
+        (CpuSample(MINUTE_US, 1), CpuSample(MINUTE_US, 5)),
     ],
 )
-def test_unknown_cpu_util_is_not_reported(before: Busy | None, now: Busy) -> None:
+def test_unknown_cpu_util_is_not_reported(before: CpuSample | None, now: CpuSample) -> None:
     assert cpu_util(before, now, 1) is None
 
 
 def test_cpu_util_is_capped_at_100_percent() -> None:
-    assert cpu_util(Busy(0, 0), Busy(MINUTE_US, 61 * 10**9), 1) == 100
+    assert cpu_util(CpuSample(0, 0), CpuSample(MINUTE_US, 61 * 10**9), 1) == 100
 
 
 def test_steal_time_counts_towards_cpu_util() -> None:
     stats = {"vcpu.maximum": 1, "vcpu.current": 1, "vcpu.0.time": 2 * 10**10}
-    values = of_server("s", stats | {"vcpu.0.delay": 4 * 10**10}, Busy(0, 0), MINUTE_US).values
+    values = server_readings(
+        "s", stats | {"vcpu.0.delay": 4 * 10**10}, CpuSample(0, 0), MINUTE_US
+    ).values
     assert (values["cpu"], values["cpu_util"]) == (2e10, 100)
 
 
 def test_memory_is_reported_in_mib() -> None:
     stats = {"balloon.current": 2048, "balloon.available": 1536, "balloon.usable": 512}
-    values = of_server("s", stats, None, 0).values
+    values = server_readings("s", stats, None, 0).values
     assert values == {"memory": 2, "memory.available": 1.5, "memory.usage": 1}
 
 
 def test_stopped_guest_reports_only_state_and_size() -> None:
     stats = {"state.state": 5, "vcpu.maximum": 2, "balloon.maximum": 2048}
-    assert of_server("s", stats, None, 0).values == {"power.state": 5, "vcpus": 2}
+    assert server_readings("s", stats, None, 0).values == {"power.state": 5, "vcpus": 2}
 
 
 def test_devices_are_reported_individually() -> None:
@@ -69,7 +74,7 @@ def test_devices_are_reported_individually() -> None:
         "net.0.rx.bytes": 8,
         "net.0.tx.drop": 9,
     }
-    assert list(of_parts("s", stats)) == [
+    assert list(device_readings("s", stats)) == [
         Reading("s", "disk", "vda", {"disk.device.read.bytes": 7}),
         Reading(
             "s",

@@ -25,7 +25,7 @@ def look(site: NetworkHarness, host: str) -> HostSnapshot:
 
     async def read_snapshot() -> HostSnapshot:
         async with site.database.read() as db:
-            return await hosts.look(db, site.service, host)
+            return await hosts.build_snapshot(db, site.service, host)
 
     snapshot: HostSnapshot = site.run(read_snapshot())
     return snapshot

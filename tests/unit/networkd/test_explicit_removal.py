@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.rows import Row
-from networkd.agent.state_file import Memory
+from networkd.agent.state_file import StateFile
 from networkd.contract import HostState
 from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
@@ -64,7 +64,7 @@ class Agent:
         self._host = host
 
     def look(self) -> HostState:
-        memory = Memory(self._path)
+        memory = StateFile(self._path)
         state = memory.complete(self._site.state(self._host))
         ports, routers = (
             sorted(plan(state, GROUND).ports),

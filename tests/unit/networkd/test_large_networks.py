@@ -17,7 +17,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from networkd.db import ports
 from networkd.db.ports import PortRequest
-from networkd.ipam.addresses import Choice, Space
+from networkd.ipam.addresses import AddressSpace, FixedIp
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
 from tests.support.network_harness import PROJECTS, Item, NetworkHarness
@@ -38,12 +38,12 @@ def fill(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
         request = PortRequest(
             subnet["network_id"], owner, f"d{at}", PROJECTS["demo"], host=f"h{at % hosts}"
         )
-        row = ports.blank(site.service, request)
+        row = ports.service_port_row(site.service, request)
         port_rows.append(
             {**row, "mac_address": f"fa:16:3f:{at >> 16:02x}:{at >> 8 & 255:02x}:{at & 255:02x}"}
         )
         text = str(BASE + at)
-        addresses += ports.address_rows(row["id"], [Choice(subnet["id"], text)])
+        addresses += ports.address_rows(row["id"], [FixedIp(subnet["id"], text)])
 
     async def insert() -> None:
         async with site.database.write() as db:
@@ -114,8 +114,8 @@ def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) 
     holder = either.make("port", network_id=subnet["network_id"], fixed_ips=[])["id"]
     net = ipaddress.ip_network(cidr)
 
-    async def find_free(taken: set[int], space: Space, count: int) -> list[int]:
-        choices = [Choice(subnet["id"], str(net[value - first])) for value in taken]
+    async def find_free(taken: set[int], space: AddressSpace, count: int) -> list[int]:
+        choices = [FixedIp(subnet["id"], str(net[value - first])) for value in taken]
         async with either.database.write() as db:
             await ports.put_addresses(db, holder, choices)
             ranges = await free_in(db, space, count)
@@ -130,5 +130,5 @@ def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) 
             value for low, high in pools for value in range(low, high + 1) if value not in taken
         ]
         for count in (1, 3, 450):
-            space = Space(subnet["id"], net, pools)
+            space = AddressSpace(subnet["id"], net, pools)
             assert either.run(find_free(taken, space, count)) == free[:count]

@@ -20,7 +20,10 @@ def test_every_accepted_protocol_is_rendered(version: int) -> None:
         rule = Rule(direction="ingress", ethertype=f"IPv{version}", protocol=protocol)
         number = int(text) if text.isdecimal() else NUMBERS[text.lower()]
         if number == 0 and text != "hopopt":
-            assert (groups.match(rule, {}), groups.answers(rule, {})) == (family, [family]), text
+            assert (groups.match(rule, {}), groups.return_traffic_matches(rule, {})) == (
+                family,
+                [family],
+            ), text
         elif version == 6 and number in {0, 43, 44, 60}:
             assert groups.match(rule, {}) == f"{family}ip6 nexthdr {number} ", text
         else:

@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 import msgspec
 
 from networkd.plan import step as steps_of
-from networkd.plan.diff import NOTHING, ObservedNamespace, steps
+from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, steps
 from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 
@@ -15,7 +15,7 @@ class Space:
     """A model of one network namespace."""
 
     def __init__(self) -> None:
-        self.links: dict[str, Link] = dict(NOTHING.links)
+        self.links: dict[str, Link] = dict(EMPTY_NAMESPACE.links)
         self.addresses: dict[str, set[str]] = {}
         self.paths: set[Path] = set()
         self.floods: dict[str, set[str]] = {}
@@ -85,7 +85,7 @@ class ModelKernel:
 
     def perform(self, step: steps_of.Step) -> None:
         self.done.append(step)
-        if isinstance(step, steps_of.AddSpace):
+        if isinstance(step, steps_of.AddNamespace):
             assert step.space not in self.spaces
             self.spaces[step.space] = Space()
             return

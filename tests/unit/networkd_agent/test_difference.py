@@ -6,9 +6,16 @@ import msgspec
 from hypothesis import given, settings
 
 from networkd.contract import HostState
-from networkd.plan.diff import NOTHING, ObservedNamespace, alike, clashes, is_ours, steps
+from networkd.plan.diff import (
+    EMPTY_NAMESPACE,
+    ObservedNamespace,
+    can_update_in_place,
+    clashes,
+    is_managed_link,
+    steps,
+)
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import MACHINE, VETH, VXLAN, Link, Path, Space, Table
+from networkd.plan.plan import MACHINE, VETH, VXLAN, Link, Namespace, Path, Table
 from networkd.plan.state import plan
 from networkd.plan.step import (
     AddAddress,
@@ -65,29 +72,29 @@ def test_taps_come_up_only_after_their_rules_are_loaded(state: HostState) -> Non
 def test_foreign_interfaces_and_addresses_are_left_alone() -> None:
     """The agent ignores interfaces with other names and addresses that the kernel adds."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
-    desired = Space("rs-12345678-n-1", links={"port1": link}, addresses={"port1": frozenset()})
+    desired = Namespace("rs-12345678-n-1", links={"port1": link}, addresses={"port1": frozenset()})
     observed = ObservedNamespace(
         links={"lo": Link("lo", "", 65_536), "port1": link, "eth7": Link("eth7", VETH, 1500)},
         addresses={"port1": frozenset({"fe80::1/64"}), "lo": frozenset({"127.0.0.1/8"})},
     )
     assert steps(desired, observed, HOST) == ([], [])
-    assert not is_ours("docker0", HOST, HOST)
-    assert is_ours("tap123", HOST, HOST)
-    assert not is_ours("tap123", MACHINE, HOST)
-    assert is_ours("rs12345678abcd", MACHINE, HOST)
-    assert not is_ours("rs99999999abcd", MACHINE, HOST)
+    assert not is_managed_link("docker0", HOST, HOST)
+    assert is_managed_link("tap123", HOST, HOST)
+    assert not is_managed_link("tap123", MACHINE, HOST)
+    assert is_managed_link("rs12345678abcd", MACHINE, HOST)
+    assert not is_managed_link("rs99999999abcd", MACHINE, HOST)
 
 
 def test_tunnel_with_different_vni_is_recreated() -> None:
     """The VNI of an existing link cannot be changed in place."""
     link = Link("vx1", VXLAN, 1450, number=7, local="192.0.2.1", port=4789)
-    desired = Space(HOST, links={"vx1": link})
+    desired = Namespace(HOST, links={"vx1": link})
     observed = ObservedNamespace(
-        links={"lo": NOTHING.links["lo"], "vx1": msgspec.structs.replace(link, number=8)}
+        links={"lo": EMPTY_NAMESPACE.links["lo"], "vx1": msgspec.structs.replace(link, number=8)}
     )
     making, _ = steps(desired, observed, HOST)
     assert [type(step) for step in making] == [RemoveLink, AddLink]
-    assert alike(link, msgspec.structs.replace(link, mtu=9, mac="x", up=False))
+    assert can_update_in_place(link, msgspec.structs.replace(link, mtu=9, mac="x", up=False))
 
 
 def test_changed_table_is_replaced_and_stale_tables_are_removed() -> None:
@@ -96,7 +103,7 @@ def test_changed_table_is_replaced_and_stale_tables_are_removed() -> None:
     The agent's obsolete tables are removed in the same transaction.
     """
     table = Table("inet", "rs_groups", "chain x { }")
-    desired = Space(HOST, tables=(table,))
+    desired = Namespace(HOST, tables=(table,))
     observed = ObservedNamespace(
         links={"lo": Link("lo", "", 1)}, tables={("inet", "rs_groups"): table.digest}
     )
@@ -112,7 +119,7 @@ def test_replaced_route_is_not_removed_first() -> None:
     """The destination must have a route at all times."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     new = Path("0.0.0.0/0", "10.0.0.1", "port1")
-    desired = Space("rs-12345678-r-1", links={"port1": link}, paths=frozenset({new}))
+    desired = Namespace("rs-12345678-r-1", links={"port1": link}, paths=frozenset({new}))
     old = Path("0.0.0.0/0", "10.0.0.9", "port1")
     observed = ObservedNamespace(
         links={"lo": Link("lo", "", 1), "port1": link}, paths=frozenset({old})
@@ -121,11 +128,11 @@ def test_replaced_route_is_not_removed_first() -> None:
     assert wiring == [SetRoute(desired.name, (new,))]
 
 
-def routed(*paths: Path) -> tuple[Space, ObservedNamespace]:
+def routed(*paths: Path) -> tuple[Namespace, ObservedNamespace]:
     """Return the desired and matching observed state of a router with one interface."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     addresses = {"port1": frozenset({"10.0.0.1/24"})}
-    desired = Space(
+    desired = Namespace(
         "rs-12345678-r-1", links={"port1": link}, addresses=addresses, paths=frozenset(paths)
     )
     links = {"lo": Link("lo", "", 1), "port1": link}
@@ -172,7 +179,7 @@ def test_address_that_clashes_with_machine_network_is_skipped() -> None:
     """If two clouds use the same public network, the second skips it and reports that."""
     link = Link("rs12345678aaaa", VETH, 1500, owner="net", peer="phy1", peer_space=HOST)
     name = link.name
-    desired = Space(MACHINE, links={name: link}, addresses={name: frozenset({"172.24.4.1/24"})})
+    desired = Namespace(MACHINE, links={name: link}, addresses={name: frozenset({"172.24.4.1/24"})})
     links = {"lo": Link("lo", "", 1), name: link}
     observed = ObservedNamespace(
         links=links, addresses={"rs99999999aaaa": frozenset({"172.24.4.1/24"})}

@@ -12,10 +12,10 @@ from core.real import RealEnv
 from networkd.agent.dnsmasq import (
     Dnsmasqs,
     configuration,
-    in_the_way,
+    conflicting_leases,
+    find_pid,
     orphaned_leases,
     parse_leases,
-    process_of,
     replace,
 )
 from networkd.contract import Address, DhcpOption, Network, Port, Route, Router, RouterPort, Subnet
@@ -266,8 +266,8 @@ def test_lease_of_reassigned_address_is_a_conflict() -> None:
     )
     leases = parse_leases(text)
     assert leases == {("fa:16:3e:00:00:01", "10.0.0.5"), ("fa:16:3e:00:00:02", "10.0.0.6")}
-    assert in_the_way(leases, {("fa:16:3e:00:00:09", "10.0.0.5")}) == {"10.0.0.5"}
-    assert in_the_way(leases, {("fa:16:3e:00:00:01", "10.0.0.5")}) == set()
+    assert conflicting_leases(leases, {("fa:16:3e:00:00:09", "10.0.0.5")}) == {"10.0.0.5"}
+    assert conflicting_leases(leases, {("fa:16:3e:00:00:01", "10.0.0.5")}) == set()
 
 
 def test_orphaned_leases_are_detected() -> None:
@@ -290,9 +290,9 @@ def test_files_are_replaced_atomically_and_only_if_changed(tmp_path: Path) -> No
 
 def test_dnsmasq_process_is_identified_by_its_files(tmp_path: Path) -> None:
     """An unrelated process with the PID from the file must not be mistaken for dnsmasq."""
-    assert process_of(tmp_path) is None
+    assert find_pid(tmp_path) is None
     (tmp_path / "pid").write_text("1\n")
-    assert process_of(tmp_path) is None
+    assert find_pid(tmp_path) is None
     service, _ = dhcp.service(network(Subnet(SUB, "10.0.0.0/24", 4)), "space")
     text = configuration(service, tmp_path)
     assert f"dhcp-hostsfile={tmp_path / 'hosts'}\n" in text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from networkd.contract import FloatingAddress, Forwarding, Router, RouterPort
+from networkd.contract import FloatingIp, Forwarding, Router, RouterPort
 from networkd.plan.flows import ANY_PORT, Flow, Translations
 
 OWN, FLOATING, INSIDE, CLIENT = "203.0.113.10", "203.0.113.50", "10.0.0.5", "203.0.113.1"
@@ -27,7 +27,7 @@ FORWARDED = flow(CLIENT, OWN, INSIDE, CLIENT, (2222, 22))
 
 
 def router(inside: str = INSIDE, outside: str = FLOATING, **other: object) -> Router:
-    floating = (FloatingAddress("f", outside, inside),)
+    floating = (FloatingIp("f", outside, inside),)
     return Router("r", gateway=GATEWAY, floating=floating, **other)
 
 

@@ -11,7 +11,7 @@ from core.errors import Unavailable
 from core.real import RealEnv
 from core.runtime import daemon
 from networkd.agent.host import Host
-from networkd.agent.kernel import Loaded
+from networkd.agent.kernel import LoadedTables
 from networkd.plan.plan import MACHINE
 
 
@@ -21,7 +21,7 @@ def test_failed_poll_does_not_stop_the_agent() -> None:
     The failure must not silently end the agent's work.
     """
     host = Host(RealEnv(), "rs-00000000", None)
-    host._kernel._loaded[MACHINE] = Loaded(0, {})
+    host._kernel._loaded[MACHINE] = LoadedTables(0, {})
 
     async def poll() -> bool:
         await asyncio.to_thread(int)  # The first thread needs its own file descriptors.

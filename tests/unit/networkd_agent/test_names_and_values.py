@@ -18,22 +18,22 @@ def test_device_names_fit_in_fifteen_characters() -> None:
         names.bridge(ID),
         names.vxlan(ID),
         names.tap(ID),
-        names.leg(ID),
-        names.inner(ID),
+        names.bridge_veth(ID),
+        names.namespace_veth(ID),
     ]
-    device_names += [names.outlet("public"), names.outside(HOST, "public")]
+    device_names += [names.uplink_veth("public"), names.machine_veth(HOST, "public")]
     assert all(len(name) <= 15 for name in device_names)
     assert len(set(device_names)) == len(device_names)
     assert all(name.startswith(names.KINDS) for name in device_names[:-1])
-    assert names.network_space(HOST, ID) == "rs-1a2b3c4d-n-0b6a8f1e"
-    assert names.router_space(HOST, ID) == "rs-1a2b3c4d-r-0b6a8f1e"
+    assert names.network_namespace(HOST, ID) == "rs-1a2b3c4d-n-0b6a8f1e"
+    assert names.router_namespace(HOST, ID) == "rs-1a2b3c4d-r-0b6a8f1e"
     assert names.mark(HOST) == "1a2b3c4d"
 
 
 @given(st.sets(st.uuids().map(str), max_size=30), st.uuids().map(str))
 def test_assigned_numbers_are_unique_and_stable(ids: set[str], another: str) -> None:
     """Adding an ID changes no other number, unless its number collides with one."""
-    before, after = names.numbered(ids), names.numbered(ids | {another})
+    before, after = names.assign_numbers(ids), names.assign_numbers(ids | {another})
     assert len(set(after.values())) == len(after)
     assert all(0 < number <= names.NUMBERS for number in after.values())
     moved = [identifier for identifier in before if before[identifier] != after[identifier]]
@@ -42,10 +42,10 @@ def test_assigned_numbers_are_unique_and_stable(ids: set[str], another: str) -> 
 
 def test_colliding_numbers_are_resolved() -> None:
     """With 2,000 IDs and 32,767 numbers, several collide."""
-    numbers = names.numbered(str(number) for number in range(2000))
+    numbers = names.assign_numbers(str(number) for number in range(2000))
     assert len(set(numbers.values())) == 2000
     with pytest.raises(ValueError, match="more than one host"):
-        names.numbered(str(number) for number in range(20_000))
+        names.assign_numbers(str(number) for number in range(20_000))
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from networkd.agent import settings as agent_settings
 from networkd.agent.metadata import safe_path
 from networkd.contract import (
     Address,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -29,7 +29,7 @@ from networkd.contract import (
 from networkd.plan import underlay
 from networkd.plan.host_config import HostConfig
 from networkd.plan.metadata_ports import MetadataPorts
-from networkd.plan.plan import MACHINE, Link, Listener, Plan, Space
+from networkd.plan.plan import MACHINE, Link, Listener, Namespace, Plan
 from networkd.plan.plan import Path as Way
 from networkd.plan.state import plan
 from tests.support.network_states import uuid
@@ -105,7 +105,7 @@ INNER = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),))
 PUBLIC = Network(uuid(1, 9), "flat", 0, "public", 1500, external=True)
 
 
-def routed(**more: object) -> tuple[Plan, Space, str]:
+def routed(**more: object) -> tuple[Plan, Namespace, str]:
     """Plan a host with one router, and return the plan, namespace and interface name."""
     router = Router(uuid(4, 1), ports=(INNER,), gateway=OUTER, **more)
     result = planned(HostState("1", "here", (NETWORK, PUBLIC), (router,)))
@@ -116,7 +116,7 @@ def test_invalid_router_item_does_not_affect_the_others() -> None:
     """The fault is reported under the item's own ID, and the router keeps working."""
     good = Forwarding(uuid(11, 1), "203.0.113.60", "tcp", (22, 22), "10.0.0.5", (22, 22))
     odd = Forwarding(uuid(11, 2), "203.0.113.60", "tcp", (80, 90), "10.0.0.5", (80, 81))
-    lost = FloatingAddress(uuid(10, 1), "203.0.113.50", "nowhere")
+    lost = FloatingIp(uuid(10, 1), "203.0.113.50", "nowhere")
     wrong = Route("nonsense", "10.0.0.9")
     result, space, _ = routed(forwardings=(good, odd), floating=(lost,), routes=(wrong,))
     assert result.faults.keys() == {odd.id, lost.id, uuid(4, 1)}
@@ -264,19 +264,21 @@ def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
     assert agent_settings.tunnel_address(nothing, config("127.0.0.1:7000")) == ""
     path = tmp_path / agent_settings.FILE
     path.write_text('{"tunnel_address": "192.0.2.9", "bridges": {"public": "br-ex"}}')
-    host_config = agent_settings.ground(agent_settings.load(tmp_path), config("192.0.2.7:1"), HOST)
+    host_config = agent_settings.build_host_config(
+        agent_settings.load(tmp_path), config("192.0.2.7:1"), HOST
+    )
     assert host_config == HostConfig(
         HOST,
         tunnel_address="192.0.2.9",
         bridges={"public": "br-ex"},
-        tracked_max=agent_settings.tracked_max(),
+        tracked_max=agent_settings.conntrack_max(),
     )
     installation = Installation(tmp_path)
-    assert agent_settings.closed(installation, config(None)) == ()
+    assert agent_settings.internal_port_ranges(installation, config(None)) == ()
     (tmp_path / "block").mkdir()
     (tmp_path / agent_settings.VOLUMES_PORT).write_text("40000")
     near = msgspec.structs.replace(config("192.0.2.7:7100"), api_port=7110)
-    found_ports = agent_settings.closed(installation, near)
+    found_ports = agent_settings.internal_port_ranges(installation, near)
     assert found_ports == ((7100, 7109), (7111, 7228), (40000, 40000))
     for text in ("{", '{"unknown": 1}', '{"tunnel_device": "a b"}', '{"tunnel_address": "x"}'):
         path.write_text(text)
@@ -291,16 +293,18 @@ def test_guest_dns_follows_the_machines_current_name_servers(tmp_path: Path) -> 
         HostConfig("rs-1", nat=True, name_servers=("192.0.2.1",)),
     )
     nat_settings = agent_settings.Settings(nat=True)
-    assert agent_settings.follow_names(host_config, nat_settings, [file]) == host_config
-    file.write_text("nameserver 192.0.2.2\n")
-    assert agent_settings.follow_names(host_config, nat_settings, [file]).name_servers == (
-        "192.0.2.2",
+    assert (
+        agent_settings.with_current_name_servers(host_config, nat_settings, [file]) == host_config
     )
+    file.write_text("nameserver 192.0.2.2\n")
+    assert agent_settings.with_current_name_servers(
+        host_config, nat_settings, [file]
+    ).name_servers == ("192.0.2.2",)
     for other in (
         agent_settings.Settings(nat=True, name_servers=("192.0.2.1",)),
         agent_settings.Settings(),
     ):
-        assert agent_settings.follow_names(host_config, other, [file]) == host_config
+        assert agent_settings.with_current_name_servers(host_config, other, [file]) == host_config
 
 
 def test_external_dns_queries_go_to_the_machines_name_servers(tmp_path: Path) -> None:
@@ -315,9 +319,11 @@ def test_external_dns_queries_go_to_the_machines_name_servers(tmp_path: Path) ->
     assert agent_settings.name_servers(files) == ("192.0.2.53",)
     agent_settings.save(tmp_path, agent_settings.Settings(name_servers=("192.0.2.54",), nat=True))
     loaded = agent_settings.load(tmp_path)
-    ground = agent_settings.ground(loaded, config(None), HOST)
+    ground = agent_settings.build_host_config(loaded, config(None), HOST)
     assert (ground.nat, ground.name_servers) == (True, ("192.0.2.54",))
-    closed = agent_settings.ground(msgspec.structs.replace(loaded, nat=False), config(None), HOST)
+    closed = agent_settings.build_host_config(
+        msgspec.structs.replace(loaded, nat=False), config(None), HOST
+    )
     assert closed.name_servers == ()
     dhcp_port = msgspec.structs.replace(GUEST, id=uuid(6, 1), owner="network:dhcp")
     leg = msgspec.structs.replace(GUEST, id=uuid(8, 1), owner="network:router_interface")
@@ -370,7 +376,7 @@ def test_conntrack_limit_is_estimated_from_memory_if_unknown() -> None:
     Overestimating its size would make per-project shares ineffective.
     """
     sizes = [512 << 20, 2 << 30, 8 << 30]
-    assert [agent_settings.first_tracked_max(memory_bytes) for memory_bytes in sizes] == [
+    assert [agent_settings.default_conntrack_max(memory_bytes) for memory_bytes in sizes] == [
         4096,
         65_536,
         262_144,

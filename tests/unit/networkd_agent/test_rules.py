@@ -12,7 +12,7 @@ import pytest
 from networkd.contract import (
     Address,
     AllowedPair,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     Network,
@@ -148,7 +148,7 @@ def test_replies_match_the_rule_that_allowed_the_connection(rule: Rule, found: l
 
     An ICMP error belongs to its connection, regardless of the sender.
     """
-    assert groups.answers(rule, {GROUP: ["10.0.0.5"]}) == found
+    assert groups.return_traffic_matches(rule, {GROUP: ["10.0.0.5"]}) == found
 
 
 def test_only_stateful_groups_allow_replies() -> None:
@@ -215,8 +215,8 @@ def test_router_without_snat_allows_inbound_connections() -> None:
     """Routed networks use enable_snat=false, and floating IPs still work there."""
     gateway = RouterPort(uuid(9, 1), uuid(1, 9), MAC, (("203.0.113.10", 24),))
     floating = (
-        FloatingAddress("b", "203.0.113.51", "10.0.0.5"),
-        FloatingAddress("a", "203.0.113.50", "10.0.0.5"),
+        FloatingIp("b", "203.0.113.51", "10.0.0.5"),
+        FloatingIp("a", "203.0.113.50", "10.0.0.5"),
     )
     router = Router(uuid(4, 1), gateway=gateway, translate=False, floating=floating)
     text = nat.table(router).text

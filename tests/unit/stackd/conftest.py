@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from authd.app import make_app, open_authority
+from authd.app import create_app, open_service
 from authd.bootstrap import Plan, bootstrap
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import ADDRESS
@@ -48,8 +48,8 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
             "policy_file": tmp_path / "identity.yaml",
             "federation_file": tmp_path / "federation.yaml",
         }
-        authority = site.run(open_authority(site.env, site.database, site.keyring, **files))
+        authority = site.run(open_service(site.env, site.database, site.keyring, **files))
         site.authority = authority
         site.run(bootstrap(authority, plan))
-        site.service.apps.add(make_app(authority, ADDRESS))
+        site.service.apps.add(create_app(authority, ADDRESS))
     return site

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from authd.credential.access_keys import holder_of
+from authd.credential.access_keys import get_key_holder
 from core.sql import rows
 from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
@@ -254,7 +254,7 @@ def test_iam_user_and_access_key(identity: OrchestrationHarness) -> None:
 
     def holder(key: str) -> Any:
         assert site.authority is not None
-        return site.run(holder_of(site.authority, key, ""))
+        return site.run(get_key_holder(site.authority, key, ""))
 
     assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
     first = ids(site, site.make(template(), who="demo:admin"))["key"]
