@@ -36,7 +36,7 @@ async def open_service(
     policy = Policy(RULES, policy_file)
     familiar = KnownAddresses()
     vault = Vault(keyring.directory.parent / DIRECTORY, env)
-    authority = Service(
+    service = Service(
         env,
         database,
         policy,
@@ -50,11 +50,11 @@ async def open_service(
     )
 
     async def follow() -> None:
-        await revocations.follow(database, authority.revoked)
+        await revocations.follow(database, service.revoked)
 
     await follow()
     database.committed.append(follow)
-    return authority
+    return service
 
 
 NOT_IMPLEMENTED = (
@@ -63,22 +63,22 @@ NOT_IMPLEMENTED = (
 )  # See docs/reference/conformance-identity.md.
 
 
-def routes_of(authority: Service) -> list[Route]:
+def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Identity API."""
-    routes = [route for resource in RESOURCES for route in resource(authority).routes()]
+    routes = [route for resource in RESOURCES for route in resource(service).routes()]
     return routes + Discovery(routes).routes()
 
 
-def create_app(authority: Service, address: str) -> App:
+def create_app(service: Service, address: str) -> App:
     """Create the Identity API application.
 
     `address` (`http://host:port`) is the default for requests that do not name one.
     """
     return App(
-        authority.env,
-        RouteTable(routes_of(authority), not_built=NOT_IMPLEMENTED),
+        service.env,
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
-        policy=authority.policy,
-        authenticate=authenticator(authority, TYPE, PREFIX),
+        policy=service.policy,
+        authenticate=authenticator(service, TYPE, PREFIX),
         address=address,
     )

@@ -35,15 +35,15 @@ def token_of(request: Request) -> str | None:
     return bearer.strip() if kind.lower() == "bearer" else None
 
 
-def authenticator(authority: Service, service_type: str, prefix: str) -> Authenticate:
+def authenticator(service: Service, service_type: str, prefix: str) -> Authenticate:
     """Return the authenticator for a service with this catalog type and URL prefix."""
-    verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
+    verifier = Authenticator(service.env, service.keyring, service.revoked)
     # Access rules are immutable, so they can be cached.
     remembered: dict[str, tuple[AccessRule, ...]] = {}
 
     async def rules_of(credential: str) -> tuple[AccessRule, ...]:
         if credential not in remembered:
-            async with authority.database.read() as db:
+            async with service.database.read() as db:
                 rule_rows = await get_access_rules(db, credential)
             if len(remembered) >= CREDENTIALS_MAX:
                 remembered.clear()

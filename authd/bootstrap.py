@@ -60,24 +60,24 @@ class Plan(NamedTuple):
     operate_url: str = ""
 
 
-async def bootstrap(authority: Service, plan: Plan) -> None:
+async def bootstrap(service: Service, plan: Plan) -> None:
     """Populate an empty database in one transaction, unless another process did."""
-    async with authority.database.read() as db:
+    async with service.database.read() as db:
         if await _is_bootstrapped(db):
             return
-    admin_hash = await authority.hasher.hash_now(plan.admin_password)
-    demo_hash = await authority.hasher.hash_now(plan.demo_password)
-    async with authority.database.write() as db:
+    admin_hash = await service.hasher.hash_now(plan.admin_password)
+    demo_hash = await service.hasher.hash_now(plan.demo_password)
+    async with service.database.write() as db:
         if await _is_bootstrapped(db):
             return
         await domains.create(db, _project(domains.DEFAULT, "Default", "The default domain"))
-        role_ids = await _roles(authority, db)
-        admin_id = await _user(authority, db, plan.admin_name, admin_hash)
-        demo_id = await _user(authority, db, "demo", demo_hash)
+        role_ids = await _roles(service, db)
+        admin_id = await _user(service, db, plan.admin_name, admin_hash)
+        demo_id = await _user(service, db, "demo", demo_hash)
         await _add_project(db, plan.admin_project_id, plan.admin_project_name)
-        demo_project_id = authority.new_id()
+        demo_project_id = service.new_id()
         await _add_project(db, demo_project_id, "demo")
-        await _add_project(db, authority.new_id(), "service")
+        await _add_project(db, service.new_id(), "service")
         admin, demo = ("user", admin_id), ("user", demo_id)
         for target in (
             ("project", plan.admin_project_id),
@@ -92,29 +92,29 @@ async def bootstrap(authority: Service, plan: Plan) -> None:
         await grants.grant(db, demo, ("project", demo_project_id), role_ids["member"])
         await rows.update(db, users.TABLE, admin_id, {"default_project_id": plan.admin_project_id})
         await rows.update(db, users.TABLE, demo_id, {"default_project_id": demo_project_id})
-        await _access_key(authority, db, plan, admin_id)
-        await _catalog(authority, db, plan)
+        await _access_key(service, db, plan, admin_id)
+        await _catalog(service, db, plan)
 
 
 async def _is_bootstrapped(db: Connection) -> bool:
     return await rows.by_id(db, project.project, domains.DEFAULT) is not None
 
 
-async def add_new_services(authority: Service, plan: Plan) -> None:
+async def add_new_services(service: Service, plan: Plan) -> None:
     """Add newer services to the catalog of a cloud created by an earlier release.
 
     A service that an operator disabled stays disabled.
     """
     kinds = sa.select(catalog.service.c.type)
-    async with authority.database.read() as db:
+    async with service.database.read() as db:
         existing_types = set((await db.execute(kinds)).scalars())
     if not NEWER_SERVICES - existing_types:
         return
-    async with authority.database.write() as db:
+    async with service.database.write() as db:
         existing_types = set((await db.execute(kinds)).scalars())
         for kind, name, url in _services(plan):
             if kind in NEWER_SERVICES - existing_types:
-                await _add_service(authority, db, plan.region, kind, name, url)
+                await _add_service(service, db, plan.region, kind, name, url)
 
 
 async def update_endpoint_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
@@ -164,10 +164,10 @@ async def _add_project(db: Connection, project_id: str, name: str) -> None:
     await projects.create(db, {**_project(project_id, name, ""), **hierarchy})
 
 
-async def _roles(authority: Service, db: Connection) -> dict[str, str]:
+async def _roles(service: Service, db: Connection) -> dict[str, str]:
     ids: dict[str, str] = {}
     for name in (*PERSONAS, *OTHER_ROLES):
-        ids[name] = authority.new_id()
+        ids[name] = service.new_id()
         await roles.create(
             db,
             {
@@ -188,8 +188,8 @@ async def _roles(authority: Service, db: Connection) -> dict[str, str]:
     return ids
 
 
-async def _user(authority: Service, db: Connection, name: str, hashed: str) -> str:
-    user_id, now_us = authority.new_id(), authority.now_us()
+async def _user(service: Service, db: Connection, name: str, hashed: str) -> str:
+    user_id, now_us = service.new_id(), service.now_us()
     await users.create(
         db,
         {
@@ -210,12 +210,12 @@ async def _user(authority: Service, db: Connection, name: str, hashed: str) -> s
     return user_id
 
 
-async def _access_key(authority: Service, db: Connection, plan: Plan, user_id: str) -> None:
+async def _access_key(service: Service, db: Connection, plan: Plan, user_id: str) -> None:
     """Create the administrator's first S3 key as an ordinary EC2 credential."""
     blob = {"access": plan.access_key, "secret": plan.secret_key}
     await credentials.create(
         db,
-        authority.vault,
+        service.vault,
         {
             "id": credentials.ec2_id(plan.access_key),
             "user_id": user_id,
@@ -273,10 +273,10 @@ async def _catalog(authority: Service, db: Connection, plan: Plan) -> None:
 
 
 async def _add_service(
-    authority: Service, db: Connection, region: str, kind: str, name: str, url: str
+    service: Service, db: Connection, region: str, kind: str, name: str, url: str
 ) -> None:
     """Add a service with its public, internal and admin endpoints."""
-    service_id = authority.new_id()
+    service_id = service.new_id()
     await rows.insert(
         db,
         catalog.service,
@@ -284,7 +284,7 @@ async def _add_service(
     )
     for interface in ("public", "internal", "admin"):
         endpoint: dict[str, Any] = {
-            "id": authority.new_id(),
+            "id": service.new_id(),
             "service_id": service_id,
             "region_id": region,
             "interface": interface,

@@ -17,20 +17,20 @@ log = logging.getLogger("ringstack.authd")
 EVERY_S = 600.0
 
 
-async def purge_revocations(authority: Service) -> int:
+async def purge_revocations(service: Service) -> int:
     """Delete obsolete revocations and return the number of deleted rows."""
-    before_us = authority.now_us() - REVOCATION_KEPT_US
-    async with authority.database.write() as db:
+    before_us = service.now_us() - REVOCATION_KEPT_US
+    async with service.database.write() as db:
         gone = await revocations.purge_before(db, before_us)
-    authority.revoked.purge_before(before_us)
+    service.revoked.purge_before(before_us)
     return gone
 
 
-async def run_forever(authority: Service) -> None:
+async def run_forever(service: Service) -> None:
     """Purge periodically. A failure is logged, and the next run tries again."""
     while True:
         await asyncio.sleep(EVERY_S)
         try:
-            await purge_revocations(authority)
+            await purge_revocations(service)
         except (Unavailable, sa.exc.SQLAlchemyError) as error:
             log.warning("old revocations could not be removed: %s", error)

@@ -29,7 +29,7 @@ class Service(NamedTuple):
     hasher: Hasher
     revoked: RevocationList
     vault: Vault
-    familiar: KnownAddresses
+    known_addresses: KnownAddresses
     oidc: OpenIdConnect
     settings: Settings = Settings()
 

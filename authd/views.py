@@ -18,11 +18,11 @@ Key = tuple[str, bool]
 class TokenBodyCache:
     """Cached token bodies, keyed by the token and whether they include the catalog."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
         self._bodies: dict[Key, tuple[bytes, int]] = {}
         self.generation = 0
-        authority.database.committed.append(self._changed)
+        service.database.committed.append(self._changed)
 
     async def _changed(self) -> None:
         self.generation += 1
@@ -34,8 +34,8 @@ class TokenBodyCache:
         if entry is None:
             return None
         body, made_us = entry
-        shared = not self._authority.database.sqlite
-        if shared and self._authority.now_us() - made_us > FRESH_US:
+        shared = not self._service.database.sqlite
+        if shared and self._service.now_us() - made_us > FRESH_US:
             return None
         return body
 
@@ -45,4 +45,4 @@ class TokenBodyCache:
             return
         if len(self._bodies) >= CACHED_MAX:
             self._bodies.clear()
-        self._bodies[key] = (body, self._authority.now_us())
+        self._bodies[key] = (body, self._service.now_us())

@@ -101,7 +101,7 @@ async def _report(installation: Installation, hosts: Mapping[str, Taps]) -> None
             return {server_id: statistics_of(tap) for server_id, tap in taps.items()}
 
         state_path = installation.data / "hosts" / host
-        await open_meters(env, host, poll_statistics, link, state_path, installation).run_for_ever()
+        await open_meters(env, host, poll_statistics, link, state_path, installation).run_forever()
 
     await asyncio.gather(*(run_host(host, taps) for host, taps in hosts.items()))
 

@@ -12,6 +12,7 @@ from blockd.jobs import uploads
 from blockd.migrations import SCHEMA
 from blockd.service import Service
 from blockd.version import MICROVERSIONS
+from blockd.worker import create_worker
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.route import Route, RouteTable
@@ -19,7 +20,7 @@ from core.http.server import Request, Response
 from core.sql.callbacks import Event
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "create_worker"]
+__all__ = ["PREFIX", "create_app", "create_worker", "prepare", "routes_of"]
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})

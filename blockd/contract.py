@@ -123,7 +123,7 @@ class Exports(Protocol):
 class Nodes(Protocol):
     """The nodes of the cluster, each of which exports volumes to its local guests."""
 
-    def near(self, host: str) -> str:
+    def node_for_host(self, host: str) -> str:
         """Return the node that exports volumes to a host.
 
         This is the host itself if it is a cluster node, and otherwise the API's node.

@@ -2,9 +2,9 @@
 
 Each event defines its target status and the statuses in which it is allowed.
 
-A volume with no operation in progress is AT_REST. Its attachments then determine whether it is
-`available`, `reserved`, `attaching`, `detaching` or `in-use` (see `idle_status`). Successful operations
-end in AT_REST, so attachment changes made meanwhile are reflected.
+A volume with no operation in progress is IDLE. Its attachments then determine whether it is
+`available`, `reserved`, `attaching`, `detaching` or `in-use` (see `idle_status`). Successful
+operations end in IDLE, so attachment changes made meanwhile are reflected.
 """
 
 from __future__ import annotations

@@ -88,13 +88,13 @@ class VolumeAPI:
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    def _asked(self, context: RequestContext, rule: str) -> RequestContext:
+    def _context_for_rule(self, context: RequestContext, rule: str) -> RequestContext:
         return context.under(self._service.policy, rule)
 
     async def volume(self, db: Connection, context: RequestContext, volume_id: str) -> Volume:
         """Return a volume that the caller may see, or raise NotFound."""
         with refusals():
-            block_context = self._asked(context, "volume:get")
+            block_context = self._context_for_rule(context, "volume:get")
             return await _volume(db, await _allowed(db, block_context, volume_id))
 
     async def create(
@@ -108,7 +108,7 @@ class VolumeAPI:
             Refused: The request is invalid or exceeds the quota (code "OverQuota").
             NotFound: The source or type does not exist.
         """
-        block_context = self._asked(context, "volume:create")
+        block_context = self._context_for_rule(context, "volume:create")
         body = {
             "name": request.name,
             "size": request.size_gb,
@@ -153,7 +153,7 @@ class VolumeAPI:
             NotFound: The volume does not exist.
             Refused: The volume cannot be extended.
         """
-        block_context = self._asked(context, "volume:extend")
+        block_context = self._context_for_rule(context, "volume:extend")
         with refusals():
             row = await _allowed(db, block_context, volume_id)
             if row["size"] < size_gb:
@@ -184,7 +184,7 @@ class VolumeAPI:
             NotFound: The volume does not exist.
             Refused: The volume is attached elsewhere or its status forbids it.
         """
-        block_context = self._asked(context, "volume:attachment_create")
+        block_context = self._context_for_rule(context, "volume:attachment_create")
         with refusals():
             volume = await _allowed(db, block_context, volume_id)
             if volume["multiattach"] and volume["bootable"]:
@@ -225,7 +225,9 @@ class VolumeAPI:
             )
         return attachments.info_of(export["connection"])
 
-    async def without_way(self, db: Connection, attachment_ids: Sequence[str]) -> set[str]:
+    async def attachments_without_export(
+        self, db: Connection, attachment_ids: Sequence[str]
+    ) -> set[str]:
         """Return the IDs of attachments that have no export, such as after node failure."""
         attachment_rows = await rows.filter_in(db, attachments.TABLE, "id", attachment_ids)
         return {row["id"] for row in attachment_rows if row["connection"] is None}
@@ -248,7 +250,7 @@ class VolumeAPI:
         if row is not None:
             await export_placement.close_export(self._service, row, host)
 
-    async def attachments_leave(self, db: Connection, attachment_ids: Sequence[str]) -> None:
+    async def attachments_expire(self, db: Connection, attachment_ids: Sequence[str]) -> None:
         """Expire the pending attachments of a server that is being deleted."""
         await attachments.expire_pending(db, attachment_ids)
 
@@ -272,7 +274,7 @@ class VolumeAPI:
 
     async def snapshot(self, db: Connection, context: RequestContext, snapshot_id: str) -> Snapshot:
         """Return a snapshot that the caller may see, or raise NotFound."""
-        block_context = self._asked(context, "volume:get_snapshot")
+        block_context = self._context_for_rule(context, "volume:get_snapshot")
         with refusals():
             row = await get_authorized_row(
                 db, block_context, snapshots.TABLE, snapshot_id, "Snapshot"
@@ -296,7 +298,7 @@ class VolumeAPI:
             NotFound: The volume does not exist.
             Refused: The status forbids it or the quota is exceeded (code "OverQuota").
         """
-        block_context = self._asked(context, "volume:create_snapshot")
+        block_context = self._context_for_rule(context, "volume:create_snapshot")
         with refusals():
             volume = await _allowed(db, block_context, volume_id)
             body = {"name": name}
@@ -319,7 +321,7 @@ class VolumeAPI:
         Do nothing if the snapshot is gone or another operation is using it.
         """
         row = await rows.by_id(db, snapshots.TABLE, snapshot_id)
-        block_context = self._asked(context, "volume:delete_snapshot")
+        block_context = self._context_for_rule(context, "volume:delete_snapshot")
         if row is None or row["status"] == "deleting" or not is_visible(block_context, row):
             return
         try:
@@ -337,7 +339,7 @@ class VolumeAPI:
             NotFound: The volume does not exist.
             Refused: The image or status is unsuitable, or several servers use the volume.
         """
-        block_context = self._asked(context, "volume:reimage")
+        block_context = self._context_for_rule(context, "volume:reimage")
         with refusals():
             row = await _allowed(db, block_context, volume_id)
             await reimage.get_validated_image(db, self._service, block_context, row, image_id)
@@ -360,7 +362,7 @@ class VolumeAPI:
             NotFound: The volume does not exist.
             Refused: The volume cannot be reimaged, for example because the image is too large.
         """
-        block_context = self._asked(context, "volume:reimage")
+        block_context = self._context_for_rule(context, "volume:reimage")
         with refusals():
             row = await _allowed(db, block_context, volume_id)
             block_context.allow("volume:reimage_reserved", of=policy_target(row))

@@ -8,6 +8,7 @@ from computed.fault import error_response
 from computed.migrations import SCHEMA
 from computed.service import Service
 from computed.version import MICROVERSIONS
+from computed.worker import create_worker
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
@@ -15,7 +16,7 @@ from core.api.route import Route, RouteTable
 from core.http.server import Request, Response
 from core.sql.database import migrate
 
-__all__ = ["PREFIX", "create_app", "prepare", "routes_of", "create_worker"]
+__all__ = ["PREFIX", "create_app", "create_worker", "prepare", "routes_of"]
 
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})

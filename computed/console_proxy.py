@@ -68,8 +68,8 @@ class ConsoleProxy:
         self, service: Service, is_revoked: IsRevoked, *, look_s: float = REVOCATION_POLL_S
     ) -> None:
         self._service = service
-        self._is_revoked, self._look_s = is_revoked, look_s
-        self._joined: Counter[str] = Counter()  # Open connections per token.
+        self._is_revoked, self._poll_s = is_revoked, look_s
+        self._connection_counts: Counter[str] = Counter()  # Open connections per token.
 
     async def handle(self, request: Request) -> Response:
         """Serve a static file or upgrade the request to a WebSocket."""
@@ -78,18 +78,18 @@ class ConsoleProxy:
             if not websocket.is_offered(request):
                 return _response(200, *read_static_file(path))
             if is_same_origin(request):
-                talk = partial(self._join, path, token_of(request))
+                talk = partial(self._relay, path, token_of(request))
                 return websocket.WebSocketUpgrade(talk, "binary")
         except NotFound as error:
             return _response(404, "text/plain", error.message.encode())
         return _response(403, "text/plain", b"another site's page opens no console")
 
-    async def _join(self, kind: str, token: str, client: WebSocket) -> None:
+    async def _relay(self, kind: str, token: str, client: WebSocket) -> None:
         """Relay data between a client and a guest console until either side disconnects."""
-        if self._joined[token] >= CONNECTIONS_PER_TOKEN_MAX:
+        if self._connection_counts[token] >= CONNECTIONS_PER_TOKEN_MAX:
             await client.close(websocket.LATER, "the console has too many connections")
             return
-        self._joined[token] += 1
+        self._connection_counts[token] += 1
         try:
             row = await consoles.get_by_token(self._service, token)
             if row is None or row["kind"] != kind:
@@ -105,8 +105,8 @@ class ConsoleProxy:
             log.info("a console ends: %s", error.message)
             await client.close(websocket.REFUSED, "the console for this token is not available")
         finally:
-            self._joined[token] -= 1
-            self._joined += Counter()  # Drop tokens whose count is zero.
+            self._connection_counts[token] -= 1
+            self._connection_counts += Counter()  # Drop tokens whose count is zero.
 
     def _check(self, identity: Identity) -> None:
         """Raise Refused if the login that opened the console has been revoked."""
@@ -115,7 +115,7 @@ class ConsoleProxy:
 
     async def _watch(self, identity: Identity) -> None:
         while True:
-            await asyncio.sleep(self._look_s)
+            await asyncio.sleep(self._poll_s)
             self._check(identity)
 
 

@@ -5,7 +5,7 @@ The agent long-polls for all servers of its host with `GET
 version. The agent compares it with the hypervisor's state, applies idempotent steps one at a time,
 and reports with `POST /compute/host/HOST`.
 
-The desired state is complete. An action that must happen only once, such as a reboot, is an order
+The desired state is complete. An action that must happen only once, such as a reboot, is a command
 with an ID, which the agent stores durably.
 
 Deletion is explicit. A guest or device that appears in no list is reported but left alone, because
@@ -83,7 +83,7 @@ class Domain(msgspec.Struct, frozen=True):
     local_time: bool = False  # The real-time clock shows the host's local time instead of UTC.
 
 
-class Order(msgspec.Struct, frozen=True):
+class Command(msgspec.Struct, frozen=True):
     """An action that the agent must perform exactly once."""
 
     id: int  # Increases per server.
@@ -102,7 +102,7 @@ class DesiredServer(msgspec.Struct, frozen=True):
     server_id: str
     domain: Domain | None
     power: str = RUNNING
-    orders: tuple[Order, ...] = ()
+    commands: tuple[Command, ...] = msgspec.field(default=(), name="orders")
     stop_s: int = 60  # Time allowed for the guest to shut down.
     # IDs of attachments and ports that were desired earlier and must now be removed.
     gone: tuple[str, ...] = ()
@@ -129,7 +129,8 @@ class Observed(msgspec.Struct, frozen=True):
 
     server_id: str
     power: str
-    order_done: int = 0  # Highest ID of a completed order.
+    # Highest ID of a completed command.
+    command_done: int = msgspec.field(default=0, name="order_done")
     fault: str = ""  # Why the desired state cannot be reached. The agent keeps retrying.
     disks: tuple[str, ...] = ()  # IDs of the attachments plugged into the guest.
     interfaces: tuple[str, ...] = ()  # IDs of the ports plugged into the guest.

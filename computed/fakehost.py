@@ -20,7 +20,7 @@ from typing import Any
 
 from computed.agent.api_client import LinkedApi
 from computed.agent.fake_hypervisor import FakeHypervisor
-from computed.agent.loop import Agent, Orders
+from computed.agent.loop import Agent, CommandLog
 from computed.agent.meters import measure_forever, open_meters
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
@@ -55,9 +55,9 @@ async def serve(options: argparse.Namespace) -> None:
             options.vcpus, options.memory_mb, 1000, "QEMU", 7002000, host_name, host_of(config)
         )
         fakes.append(FakeHypervisor(env, capacity))
-        orders = Orders(directory / f"{host_name}.json")
+        commands = CommandLog(directory / f"{host_name}.json")
         reach = LinkedApi(link, host_name)
-        loops.append(Agent(host_name, fakes[-1], reach, orders).run_for_ever())
+        loops.append(Agent(host_name, fakes[-1], reach, commands).run_forever())
         meters_path, read_statistics = directory / f"{host_name}.meters", fakes[-1].statistics
         meters = partial(
             open_meters, env, host_name, read_statistics, link, meters_path, installation

@@ -1,7 +1,7 @@
 """Purging of deleted servers, their records and expired console tokens.
 
-A deleted server is kept for 30 days, provided that it is among its project's latest `RETAINED_MAX`. The
-cap keeps lists fast for projects that constantly create and delete servers.
+A deleted server is kept for 30 days, provided that it is among its project's latest `RETAINED_MAX`.
+The cap keeps lists fast for projects that constantly create and delete servers.
 """
 
 from __future__ import annotations

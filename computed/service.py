@@ -43,7 +43,7 @@ class Service:
     node: str = "localhost"
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     # Signals that a host's desired state has changed.
-    wanted: Feeds = field(default_factory=Feeds)
+    desired_state_changed: Feeds = field(default_factory=Feeds)
     # Signals that a server's observed state has changed.
     reported: Feeds = field(default_factory=Feeds)
 

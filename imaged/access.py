@@ -68,16 +68,16 @@ async def open_image(
     return image
 
 
-def is_property_allowed(library: Service, context: RequestContext, verb: str, name: str) -> bool:
+def is_property_allowed(service: Service, context: RequestContext, verb: str, name: str) -> bool:
     """Return True if property protection allows `verb` on the property."""
     return protection.is_allowed(
-        library.settings.property_protection, verb, name, context.identity.roles
+        service.settings.property_protection, verb, name, context.identity.roles
     )
 
 
-def check_property_access(library: Service, context: RequestContext, verb: str, name: str) -> None:
+def check_property_access(service: Service, context: RequestContext, verb: str, name: str) -> None:
     """Raise Fault 403 if property protection forbids `verb` on the property."""
-    if not is_property_allowed(library, context, verb, name):
+    if not is_property_allowed(service, context, verb, name):
         raise forbidden(f"Property '{name}' is protected")
 
 

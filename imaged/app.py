@@ -118,34 +118,34 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def create_service(library: Library, authenticate: Authenticate, address: str) -> Service:
+def create_service(service: Library, authenticate: Authenticate, address: str) -> Service:
     """Build the API application and its worker.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
     """
-    worker, intake = create_worker(library)
+    worker, intake = create_worker(service)
     resources = (
-        Info(library),
+        Info(service),
         Schemas(),
-        Images(library),
-        Data(library, Contents(library), intake),
-        Imports(library),
-        Members(library),
-        Tags(library),
-        Tasks(library),
-        Namespaces(library),
-        Objects(library),
-        Properties(library),
-        MetadefTags(library),
+        Images(service),
+        Data(service, Contents(service), intake),
+        Imports(service),
+        Members(service),
+        Tags(service),
+        Tasks(service),
+        Namespaces(service),
+        Objects(service),
+        Properties(service),
+        MetadefTags(service),
     )
     routes: list[Route] = [route for resource in resources for route in resource.routes()]
     app = ImageApp(
-        library.env,
+        service.env,
         RouteTable(routes),
         prefix=PREFIX,
-        policy=library.policy,
+        policy=service.policy,
         authenticate=authenticate,
         address=address,
         dialect=ApiConventions(error_response, cross_origin=True),
     )
-    return Service(app, worker, library)
+    return Service(app, worker, service)

@@ -121,9 +121,9 @@ async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> Asyn
 class Contents:
     """Access to the volumes that hold image data."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._volumes = library.volumes
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._volumes = service.volumes
 
     async def store(
         self, volume_id: str, chunks: AsyncIterator[bytes], *, size_hint: int, size_max: int
@@ -138,7 +138,7 @@ class Contents:
         if size_hint > size_max:
             raise too_large(size_max)
         await self._volumes.create(volume_id, round_up_to_block(size_hint))
-        disk = await self._volumes.attach(volume_id, self._library.owner)
+        disk = await self._volumes.attach(volume_id, self._service.owner)
         try:
             return await self._fill(disk, chunks, size_max)
         finally:
@@ -152,9 +152,9 @@ class Contents:
                 raise too_large(size_max)
             if offset + len(piece) > disk.size:
                 await disk.resize(round_up_to_block(offset + len(piece)))
-            runs = await self._library.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
+            runs = await self._service.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
             digesting = asyncio.ensure_future(
-                self._library.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]
+                self._service.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]
             )
             try:
                 for begin, length in runs:
@@ -216,7 +216,7 @@ class Contents:
 
     async def _digest(self, digests: Digests, disk: Disk, extent: Extent, size: int) -> None:
         """Hash one extent, whose last block may extend beyond `size`."""
-        offload = self._library.env.offload
+        offload = self._service.env.offload
         end = min(extent.offset + extent.length, size)
         while digests.size < end:
             left = end - digests.size

@@ -55,8 +55,8 @@ class Image(msgspec.Struct, frozen=True):
 class ImageAPI:
     """Image operations for services in the same process."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     async def image(self, db: Connection, context: RequestContext, image: str) -> Image:
         """Return a visible image by ID or by unique name.
@@ -65,7 +65,7 @@ class ImageAPI:
             NotFound: No visible image matches.
             Conflict: Several images have the name.
         """
-        image_context = context.under(self._library.policy, "get_image")
+        image_context = context.under(self._service.policy, "get_image")
         with refusals():
             visible_image = await self._find(db, image_context, image)
             access.allow(image_context, visible_image)
@@ -89,7 +89,7 @@ class ImageAPI:
         readable = {
             name: value
             for name, value in row["properties"].items()
-            if access.is_property_allowed(self._library, context, "read", name)
+            if access.is_property_allowed(self._service, context, "read", name)
         }
         attributes = {
             name: row[name]
@@ -113,9 +113,9 @@ class ImageAPI:
             Refused: The request is not allowed, for example with code "OverQuota".
             Conflict: The image ID is already in use.
         """
-        image_context = context.under(self._library.policy, "add_image")
+        image_context = context.under(self._service.policy, "add_image")
         with refusals():
-            row = await registry.create(db, self._library, image_context, attributes)
+            row = await registry.create(db, self._service, image_context, attributes)
             if size_gb:
                 await limits.check(db, image_context, row["owner"], {quota.SIZE: size_gb * 1024})
         return self._to_image(image_context, row)
@@ -132,7 +132,7 @@ class ImageAPI:
         with refusals():
             row = await self._row(db, image_id)
             owner_identity = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
-            await locations.begin(db, self._library, row, location, identity=owner_identity)
+            await locations.begin(db, self._service, row, location, identity=owner_identity)
 
     async def fill_empty(self, db: Connection, image_id: str) -> None:
         """Activate a queued image that has no data and is defined by its properties.
@@ -148,7 +148,7 @@ class ImageAPI:
                     "NotQueued", f"Image {image_id} already has data, or an upload is in progress."
                 )
             content_columns = columns(Digests().stored())
-            await images.move(db, row, states.ACTIVE, self._library.now_us(), **content_columns)
+            await images.move(db, row, states.ACTIVE, self._service.now_us(), **content_columns)
 
     async def _row(self, db: Connection, image_id: str) -> Row:
         row = await images.get(db, image_id)
@@ -160,12 +160,12 @@ class ImageAPI:
         self, db: Connection, context: RequestContext, image_id: str, properties: Mapping[str, str]
     ) -> None:
         """Set properties of an image, or raise NotFound or Refused."""
-        image_context = context.under(self._library.policy, "modify_image")
+        image_context = context.under(self._service.policy, "modify_image")
         changes = [Change("add", name, value) for name, value in properties.items()]
         with refusals():
             visible_image = await self._find(db, image_context, image_id)
             access.allow(image_context, visible_image)
-            await registry.change(db, self._library, image_context, visible_image, changes)
+            await registry.change(db, self._service, image_context, visible_image, changes)
 
     async def delete(self, db: Connection, image_id: str) -> None:
         """Delete a service-created image that failed or is no longer needed.
@@ -175,7 +175,7 @@ class ImageAPI:
         row = await images.get(db, image_id)
         if row is not None and not (row["protected"] and row["status"] in states.READABLE):
             with refusals():
-                await registry.delete(db, self._library, row)
+                await registry.delete(db, self._service, row)
 
     async def delete_if_incomplete(self, db: Connection, image_id: str) -> None:
         """Delete a service-created image unless it has its data or is already deleted.
@@ -199,12 +199,12 @@ class ImageAPI:
             Unavailable: The boot form is temporarily unavailable.
         """
         with refusals():
-            async with self._library.database.read() as db:
+            async with self._service.database.read() as db:
                 row = await rows.by_id(db, images.TABLE, image_id)
             if row is None:
                 raise images.image_not_found(image_id)
             boot_location = locations.boot_location(
-                await locations.wait_for_boot_form(self._library, row)
+                await locations.wait_for_boot_form(self._service, row)
             )
         if boot_location is None:
             raise Refused("NoLocation", f"Image {image_id} is not active.")

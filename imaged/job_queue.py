@@ -39,34 +39,34 @@ DATA_JOBS = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 
 
 def job(
-    library: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
+    service: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
 ) -> Job:
     """Build a job for an image on behalf of its project.
 
     Each slow job kind gets its own share of worker slots, as if it were a project.
     """
     requester = Requester(kind if kind in SLOW else project_id or "", "")
-    now_us = library.now_us()
+    now_us = service.now_us()
     return Job(
-        library.new_id(), kind, subject_id, requester, now_us, DEADLINE_S, parameters=parameters
+        service.new_id(), kind, subject_id, requester, now_us, DEADLINE_S, parameters=parameters
     )
 
 
-async def add(db: Connection, library: Service, new_job: Job) -> None:
+async def add(db: Connection, service: Service, new_job: Job) -> None:
     """Queue a job unless one of the same kind exists for the same subject."""
     if not await JOBS.has(db, new_job.subject_id, new_job.kind):
         await JOBS.add(db, new_job)
-    after_commit(db, "image", library.wake)
+    after_commit(db, "image", service.wake)
 
 
-async def discard(db: Connection, library: Service, volume_id: str) -> None:
+async def discard(db: Connection, service: Service, volume_id: str) -> None:
     """Queue the deletion of a volume that no image refers to. Do nothing for ""."""
     if volume_id:
-        await add(db, library, job(library, DISCARD, volume_id, None))
+        await add(db, service, job(service, DISCARD, volume_id, None))
 
 
 @contextlib.asynccontextmanager
-async def discard_on_abort(library: Service, volume_id: str) -> AsyncIterator[None]:
+async def discard_on_abort(service: Service, volume_id: str) -> AsyncIterator[None]:
     """Discard the volume if the job attempt is lost or cancelled within the block."""
     try:
         yield
@@ -74,6 +74,6 @@ async def discard_on_abort(library: Service, volume_id: str) -> AsyncIterator[No
     # The worker cancels jobs that are no longer needed.
     except (AttemptLost, asyncio.CancelledError):
         with attempt.none():
-            async with library.database.write() as db:
-                await discard(db, library, volume_id)
+            async with service.database.write() as db:
+                await discard(db, service, volume_id)
         raise

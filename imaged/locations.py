@@ -62,7 +62,7 @@ def parse_location(url: str) -> Location | None:
 
 async def begin(
     db: Connection,
-    library: Service,
+    service: Service,
     row: Row,
     source: Location,
     *,
@@ -83,10 +83,10 @@ async def begin(
         raise bad_request(
             "An image created from a volume must have container format bare and disk format raw."
         )
-    now_us = library.now_us()
+    now_us = service.now_us()
     task_input = {"image_id": row["id"], "loc_url": source.url, "validation_data": validation}
     task = tasks.new_row(
-        library.new_id(),
+        service.new_id(),
         tasks.LOCATION,
         task_input,
         identity=identity,
@@ -97,29 +97,29 @@ async def begin(
     await images.move(db, row, states.IMPORTING, now_us, task_id=task["id"])
     parameters = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
     await job_queue.add(
-        db, library, job_queue.job(library, job_queue.ADOPT, row["id"], row["owner"], **parameters)
+        db, service, job_queue.job(service, job_queue.ADOPT, row["id"], row["owner"], **parameters)
     )
 
 
-async def adopt(library: Service, job: Row) -> Finish:
+async def adopt(service: Service, job: Row) -> Finish:
     """Job handler that clones the source snapshot into a new volume for this attempt.
 
     Raises:
         Refused: The snapshot cannot be used.
         Unavailable: Storage is temporarily unavailable.
     """
-    task, contents = job["parameters"], Contents(library)
+    task, contents = job["parameters"], Contents(service)
     source = parse_location(task["url"])
     assert source is not None, "it was checked when the job was written"
-    async with library.database.write() as db:
+    async with service.database.write() as db:
         row = await images.get(db, job["subject_id"])
         if row is None:
             raise images.image_not_found(job["subject_id"])
         # The volume of an earlier attempt.
-        await job_queue.discard(db, library, row["volume_id"])
-        volume_id = library.new_volume_id()
+        await job_queue.discard(db, service, row["volume_id"])
+        volume_id = service.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
-    async with job_queue.discard_on_abort(library, volume_id):
+    async with job_queue.discard_on_abort(service, volume_id):
         size = await contents.adopt(volume_id, source.volume_id, source.snapshot_id)
 
     async def finish(db: Connection) -> None:
@@ -129,43 +129,43 @@ async def adopt(library: Service, job: Row) -> Finish:
         try:  # The size starts to count now, and other images may have used up the quota.
             await limits.check_quota(db, now["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
-            await on_adopt_failure(library, db, job, fault.message)
+            await on_adopt_failure(service, db, job, fault.message)
             return
         status = states.IMPORTING if task["waits"] else states.ACTIVE
         content_columns = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
         await images.change(
-            db, now, library.now_us(), status=status, task_id=None, **content_columns
+            db, now, service.now_us(), status=status, task_id=None, **content_columns
         )
         await rows.update(db, tasks.TABLE, task["task_id"], {"status": states.PROCESSING})
         await job_queue.add(
-            db, library, job_queue.job(library, job_queue.HASH, row["id"], row["owner"])
+            db, service, job_queue.job(service, job_queue.HASH, row["id"], row["owner"])
         )
-        await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
+        await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
     return finish
 
 
-async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_adopt_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
     """Mark the image as killed and record the reason in its task."""
     log.warning("could not populate image %s: %s", job["subject_id"], reason)
-    now_us = library.now_us()
+    now_us = service.now_us()
     await tasks.finish(db, job["parameters"]["task_id"], now_us, message=reason)
     row = await images.get(db, job["subject_id"])
     if row is not None:
-        await job_queue.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, service, row["volume_id"])
         await images.change(db, row, now_us, status=states.KILLED, task_id=None, **EMPTY)
-        await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
+        await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
 
-async def request_boot_form(db: Connection, library: Service, row: Row) -> None:
+async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
     """Queue the conversion of an active image to its boot form."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
     await job_queue.add(
-        db, library, job_queue.job(library, job_queue.CONVERT, row["id"], row["owner"])
+        db, service, job_queue.job(service, job_queue.CONVERT, row["id"], row["owner"])
     )
 
 
-async def wait_for_boot_form(library: Service, row: Row) -> Row:
+async def wait_for_boot_form(service: Service, row: Row) -> Row:
     """Wait for an image's boot form, requesting it if needed, and return the row.
 
     This may take minutes.
@@ -178,10 +178,10 @@ async def wait_for_boot_form(library: Service, row: Row) -> Row:
     pending = boot_form_state(row, again=True) == states.WANTED
     while pending:
         if row["boot_form"] != states.WANTED:
-            async with library.database.write() as db:
-                await request_boot_form(db, library, row)
+            async with service.database.write() as db:
+                await request_boot_form(db, service, row)
         await asyncio.sleep(POLL_EVERY_S)
-        async with library.database.read() as db:
+        async with service.database.read() as db:
             now = await rows.by_id(db, images.TABLE, row["id"])
         if now is None:
             raise images.image_not_found(row["id"])

@@ -22,14 +22,14 @@ CHANGE_COUNT_MAX = 1000
 class Change(NamedTuple):
     """One operation on one attribute.
 
-    With `fresh_only` (the v2.0 format), adding an existing attribute fails.
+    With `create_only` (the v2.0 format), adding an existing attribute fails.
     """
 
     operation: str
     name: str
     value: Any = None
-    fresh_only: bool = False
-    place: str = ""  # Index within `locations`.
+    create_only: bool = False
+    location_index: str = ""  # Index within `locations`.
 
 
 def parse(content_type: str, body: Any) -> list[Change]:
@@ -58,7 +58,7 @@ def _change(raw: Any, *, old: bool) -> Change:
     if name != "locations":
         check_name(name)
     if operation == "remove":
-        return Change(operation, name, place=location_index)
+        return Change(operation, name, location_index=location_index)
     if "value" not in raw:
         raise bad_request(f'Operation "{operation}" requires a member named "value".')
     if name != "locations":

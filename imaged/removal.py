@@ -11,7 +11,7 @@ from imaged.db import images, registry, tasks
 from imaged.service import Service
 
 
-async def remove(library: Service, job: Row) -> Finish:
+async def remove(service: Service, job: Row) -> Finish:
     """Remove a deleted image's data, then its row.
 
     Its ID is never reused.
@@ -20,14 +20,14 @@ async def remove(library: Service, job: Row) -> Finish:
         Unavailable: Another service still needs the data.
     """
     image_id = job["subject_id"]
-    await registry.check_unread(library, image_id)
-    async with library.database.read() as db:
+    await registry.check_unread(service, image_id)
+    async with service.database.read() as db:
         row = await rows.by_id(db, images.TABLE, image_id)
     if row is not None:
-        await Contents(library).discard(row["volume_id"])
+        await Contents(service).discard(row["volume_id"])
 
     async def finish(db: Connection) -> None:
-        now_us = library.now_us()
+        now_us = service.now_us()
         for task in await tasks.list_for_image(db, image_id):
             if task["status"] in tasks.UNFINISHED:
                 await tasks.finish(db, task["id"], now_us, message="the image was deleted")
@@ -36,17 +36,17 @@ async def remove(library: Service, job: Row) -> Finish:
     return finish
 
 
-async def discard(library: Service, job: Row) -> Finish:
+async def discard(service: Service, job: Row) -> Finish:
     """Delete a volume unless an image refers to it.
 
     Volume names are never reused, so no reference can appear after the check.
     """
     table, volume_id = images.TABLE, job["subject_id"]
     # Take the write lock, so that any concurrent writer has finished.
-    async with library.database.write() as db:
+    async with service.database.write() as db:
         reference_count = await rows.count(db, table, table.c.volume_id == volume_id)
     if not reference_count:
-        await Contents(library).discard(volume_id)
+        await Contents(service).discard(volume_id)
 
     async def finish(db: Connection) -> None:
         del db

@@ -22,20 +22,20 @@ from imaged.service import Service
 CONCURRENT_JOBS = 8  # Concurrent jobs; one project may use half of the slots.
 
 
-def create_worker(library: Service) -> tuple[Worker[Service], Uploader]:
+def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
-        library, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=CONCURRENT_JOBS
+        service, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=CONCURRENT_JOBS
     )
-    contents = Contents(library)
-    uploader = Uploader(library, contents, worker)
-    allowed = GuardedClient(library.settings.networks(), library.settings.download_ports)
-    importer = Importer(library, uploader, Fetcher(allowed))
-    converter = Converter(library, contents)
+    contents = Contents(service)
+    uploader = Uploader(service, contents, worker)
+    allowed = GuardedClient(service.settings.networks(), service.settings.download_ports)
+    importer = Importer(service, uploader, Fetcher(allowed))
+    converter = Converter(service, contents)
 
     async def convert(_: Service, job: Row) -> Finish:
-        return await _convert(library, converter, job)
+        return await _convert(service, converter, job)
 
     handlers |= {
         job_queue.INTAKE: JobHandler(upload.roll_back_abandoned),
@@ -49,14 +49,14 @@ def create_worker(library: Service) -> tuple[Worker[Service], Uploader]:
     return worker, uploader
 
 
-async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
+async def _convert(service: Service, converter: Converter, job: Row) -> Finish:
     """Job handler that converts an image to its boot form.
 
     Raises:
         Refused: The image cannot be converted.
         Unavailable: The conversion should be retried later.
     """
-    async with library.database.read() as db:
+    async with service.database.read() as db:
         row = await rows.by_id(db, images.TABLE, job["subject_id"])
     if row is None or row["status"] not in {*states.READABLE, states.DELETED}:
         raise Refused("Gone", "the image no longer exists")
@@ -69,7 +69,7 @@ async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
     return finish
 
 
-async def on_convert_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_convert_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
     """Mark the boot form as impossible. A later request retries the conversion."""
-    del library, reason
+    del service, reason
     await rows.update(db, images.TABLE, job["subject_id"], {"boot_form": states.IMPOSSIBLE})

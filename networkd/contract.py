@@ -76,13 +76,13 @@ class Port(msgspec.Struct, frozen=True):
     device_id: str = ""
     host: str = ""
     up: bool = True  # admin_state_up
-    guarded: bool = True  # port_security_enabled
+    port_security: bool = msgspec.field(default=True, name="guarded")
     pairs: tuple[AllowedPair, ...] = ()
     groups: tuple[str, ...] = ()
     options: tuple[DhcpOption, ...] = ()
     hostname: str = ""
     project_id: str = ""
-    named_us: int = 0  # Time at which the hostname was set.
+    hostname_set_us: int = msgspec.field(default=0, name="named_us")
 
 
 def is_guest(port: Port, host: str) -> bool:
@@ -219,7 +219,7 @@ class HostState(msgspec.Struct, frozen=True):
     gone: tuple[str, ...] | None = None
 
     @property
-    def own(self) -> frozenset[str]:
+    def local_ids(self) -> frozenset[str]:
         """The IDs of the guest ports and routers on this host."""
         all_ports = (port for network in self.networks for port in network.ports)
         guests = {port.id for port in all_ports if is_guest(port, self.host)}
@@ -242,8 +242,8 @@ class RetainedPort(msgspec.Struct, frozen=True):
 class HostReport(msgspec.Struct, frozen=True):
     """An agent's report of its host's observed state.
 
-    `ports` lists the host's wired ports, and all its other ports are down. `kept` holds, by ID, the
-    ports that the API does not know. Their addresses and VXLAN IDs must not be allocated again.
+    `ports` lists the host's wired ports, and all its other ports are down. `retained` holds, by ID,
+    the ports that the API does not know. Their addresses and VXLAN IDs must not be allocated again.
 
     `mtus` gives the MTU towards other hosts by physical network. The empty name stands for tunnels.
     """
@@ -255,7 +255,7 @@ class HostReport(msgspec.Struct, frozen=True):
     physical: dict[str, str] = {}  # Bridge on the machine, by physical network name.
     # Error message, by ID of the object that could not be set up.
     faults: dict[str, str] = {}
-    kept: dict[str, RetainedPort] = {}
+    retained: dict[str, RetainedPort] = msgspec.field(default_factory=dict, name="kept")
     mtus: dict[str, int] = {}
 
 

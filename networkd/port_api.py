@@ -173,7 +173,7 @@ class PortAPI:
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
         """Return a port that the caller may see, or raise NotFound."""
-        _, view = await self._ports.seen(db, context.under(self._service.policy), port_id)
+        _, view = await self._ports.get_with_view(db, context.under(self._service.policy), port_id)
         return (await _ports(db, [view]))[0]
 
     async def ports(self, db: Connection, port_ids: Sequence[str]) -> list[Port]:
@@ -219,7 +219,7 @@ class PortAPI:
             "project_id": pop_owner_project(caller, {"project_id": project_id}),
             **_bound(binding),
         }
-        (name,) = await self._ports.make(db, caller, [(values, list(body))])
+        (name,) = await self._ports.create_checked(db, caller, [(values, list(body))])
         await notify_hosts(db, self._service, "port", name)
         row = await ports.get(db, name)
         addresses = (await ports.get_addresses(db, [name])).get(name, [])
@@ -236,7 +236,7 @@ class PortAPI:
             Conflict: Another device has the port.
         """
         caller = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, caller, port_id)
+        row, view = await self._ports.get_with_view(db, caller, port_id)
         is_in_use = row["device_id"] not in {"", binding.device_id}
         if is_in_use and not self._service.env.mutant_enabled("port-not-asked"):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
@@ -261,7 +261,7 @@ class PortAPI:
         if row is None or row["device_id"] != binding.device_id:
             return
         if row["dns_name"] in {"", binding.hostname} and row["dns_name"] != hostname:
-            await self._change(db, self._own(), row, {"dns_name": hostname})
+            await self._change(db, self._service_context(), row, {"dns_name": hostname})
 
     async def release_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
@@ -274,7 +274,7 @@ class PortAPI:
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             unbound = {**_bound(Binding("", "", "")), "dns_name": ""}
-            await self._change(db, self._own(), row, unbound)
+            await self._change(db, self._service_context(), row, unbound)
             if let_go:
                 await quarantine.lift(db, row)
 
@@ -291,7 +291,7 @@ class PortAPI:
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             async with changing(db, self._service, "port", port_id):
-                await self._ports.delete(db, self._own(), row)
+                await self._ports.delete(db, self._service_context(), row)
             if let_go:
                 await quarantine.lift(db, row)
 
@@ -317,7 +317,7 @@ class PortAPI:
             Refused: The change is not allowed.
         """
         caller = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, caller, port_id)
+        row, view = await self._ports.get_with_view(db, caller, port_id)
         changes = {"security_groups": list(group_ids)}
         self._ports.permit_change(caller, target_of(view), changes)
         await self._change(db, caller, row, changes)
@@ -327,7 +327,7 @@ class PortAPI:
             await self._ports.update(db, caller, row, changes)
         await touch(db, self._service, ports.TABLE, row["id"])
 
-    def _own(self) -> RequestContext:
+    def _service_context(self) -> RequestContext:
         """Return the context for operations that Networking performs on its own behalf."""
         return RequestContext(self._service.policy, SERVICE)
 

@@ -118,10 +118,10 @@ async def _daemons(
     service: BlockService, hosts: Iterable[str], notes: list[str]
 ) -> dict[str, list[Values]]:
     """Return the responding block daemons of all nodes and their exports."""
-    local_node = service.nodes.near("")
+    local_node = service.nodes.node_for_host("")
     nodes: list[Values] = []
     exports: list[Values] = []
-    for node in sorted({local_node, *(service.nodes.near(host) for host in hosts)}):
+    for node in sorted({local_node, *(service.nodes.node_for_host(host) for host in hosts)}):
         try:
             served = await service.nodes.exports(node).rows()
         except RingstackError as error:

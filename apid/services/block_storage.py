@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from apid.remote import Remote
 from authd.authentication import authenticator
 from authd.service import Service as Authority
-from blockd.app import PREFIX, create_app, prepare, worker_of
+from blockd.app import PREFIX, create_app, create_worker, prepare
 from blockd.rules import RULES
 from blockd.service import Service
 from blockd.volume_api import VolumeAPI
@@ -58,4 +58,4 @@ async def open_blocks(
     )
     await prepare(service)
     app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
-    return Blocks(app, VolumeAPI(service), service, worker_of(service))
+    return Blocks(app, VolumeAPI(service), service, create_worker(service))

@@ -9,7 +9,7 @@ from apid.remote import Remote
 from authd.authentication import authenticator
 from authd.service import Service as Authority
 from blockd.volume_api import VolumeAPI
-from computed.app import PREFIX, create_app, prepare, worker_of
+from computed.app import PREFIX, create_app, create_worker, prepare
 from computed.placement import app as placement
 from computed.rules import RULES
 from computed.service import Service
@@ -75,4 +75,6 @@ async def open_servers(
     subscribe(service, below.callbacks)
     app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
     door_too = authenticator(authority, PLACEMENT_TYPE, placement.PREFIX)
-    return Servers(app, placement.create_app(service, door_too, api), service, worker_of(service))
+    return Servers(
+        app, placement.create_app(service, door_too, api), service, create_worker(service)
+    )

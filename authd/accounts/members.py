@@ -1,8 +1,8 @@
 """Storage of the IAM users, groups and roles of an account.
 
 An IAM user is an identity user with no role and no password, so it can only sign requests. Deleting
-or disabling that identity user revokes its keys. Every permission change is published by `invalidate_permissions`,
-so it takes effect as fast as a key revocation.
+or disabling that identity user revokes its keys. Every permission change is published by
+`invalidate_permissions`, so it takes effect as fast as a key revocation.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
     return matches[0]
 
 
-async def create(db: Connection, authority: Service, row: Row) -> Row:
+async def create(db: Connection, service: Service, row: Row) -> Row:
     """Create an entity, filling in the derived fields that `row` lacks.
 
     Raises:
@@ -67,9 +67,9 @@ async def create(db: Connection, authority: Service, row: Row) -> Row:
     if await rows.count(db, TABLE, *of_kind) >= PER_ACCOUNT_MAX[kind]:
         text = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
         raise Refused("LimitExceeded", text)
-    now_us = authority.now_us()
+    now_us = service.now_us()
     entity: Row = {
-        "id": authority.new_id(),
+        "id": service.new_id(),
         "user_id": None,
         "lookup": name.lower(),
         "description": "",
@@ -108,7 +108,7 @@ async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
     await users.create(db, user_row)
 
 
-async def update(db: Connection, authority: Service, row: Row, changes: Row) -> Row:
+async def update(db: Connection, service: Service, row: Row, changes: Row) -> Row:
     """Update an entity.
 
     Raises:
@@ -125,11 +125,11 @@ async def update(db: Connection, authority: Service, row: Row, changes: Row) -> 
             user_changes = {"name": _identity_name(new)}
             await rows.update(db, users.TABLE, row["id"], user_changes)
     await rows.update(db, TABLE, row["id"], {**changes, "lookup": new["lookup"]})
-    await invalidate_permissions(db, row["project_id"], authority.now_us())
+    await invalidate_permissions(db, row["project_id"], service.now_us())
     return new
 
 
-async def delete(db: Connection, authority: Service, row: Row) -> None:
+async def delete(db: Connection, service: Service, row: Row) -> None:
     """Delete an entity that has no keys, policies or group memberships.
 
     Raises:
@@ -146,9 +146,9 @@ async def delete(db: Connection, authority: Service, row: Row) -> None:
         if await rows.count(db, table, column == entity_id):
             raise Refused("DeleteConflict", f"Cannot delete entity, must {remedy} first.")
     if row["kind"] == USER:
-        await users.delete(db, await users.get(db, entity_id), authority.now_us())
+        await users.delete(db, await users.get(db, entity_id), service.now_us())
     await rows.delete(db, TABLE, TABLE.c.id == entity_id)
-    await invalidate_permissions(db, row["project_id"], authority.now_us())
+    await invalidate_permissions(db, row["project_id"], service.now_us())
 
 
 async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -> None:
@@ -176,7 +176,7 @@ async def delete_of_project(db: Connection, project_id: str, now_us: int) -> Non
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def add_to_group(db: Connection, authority: Service, group: Row, user: Row) -> None:
+async def add_to_group(db: Connection, service: Service, group: Row, user: Row) -> None:
     """Add a user to a group.
 
     The operation is idempotent.
@@ -190,10 +190,10 @@ async def add_to_group(db: Connection, authority: Service, group: Row, user: Row
         text = f"Cannot exceed quota for GroupsPerUser: {GROUPS_PER_USER_MAX}"
         raise Refused("LimitExceeded", text)
     await rows.insert(db, membership, {"group_id": group["id"], "user_id": user["id"]})
-    await invalidate_permissions(db, user["project_id"], authority.now_us())
+    await invalidate_permissions(db, user["project_id"], service.now_us())
 
 
-async def remove_from_group(db: Connection, authority: Service, group: Row, user: Row) -> None:
+async def remove_from_group(db: Connection, service: Service, group: Row, user: Row) -> None:
     """Remove a user from a group.
 
     Raises:
@@ -202,7 +202,7 @@ async def remove_from_group(db: Connection, authority: Service, group: Row, user
     if not await rows.delete(db, membership, *_pair(group, user)):
         text = f"The user with name {user['name']} is not in the group {group['name']}."
         raise Refused("NoSuchEntity", text)
-    await invalidate_permissions(db, user["project_id"], authority.now_us())
+    await invalidate_permissions(db, user["project_id"], service.now_us())
 
 
 def _pair(group: Row, user: Row) -> tuple[sa.ColumnElement[bool], sa.ColumnElement[bool]]:

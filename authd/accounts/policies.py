@@ -56,7 +56,7 @@ async def get(db: Connection, project_id: str, name: str) -> Row:
     return matches[0]
 
 
-async def create(db: Connection, authority: Service, row: Row, document: str) -> Row:
+async def create(db: Connection, service: Service, row: Row, document: str) -> Row:
     """Create a managed policy with its first version.
 
     Raises:
@@ -69,9 +69,9 @@ async def create(db: Connection, authority: Service, row: Row, document: str) ->
     if await rows.count(db, TABLE, TABLE.c.project_id == project_id) >= PER_ACCOUNT_MAX:
         text = f"Cannot exceed quota for PoliciesPerAccount: {PER_ACCOUNT_MAX}"
         raise Refused("LimitExceeded", text)
-    now_us = authority.now_us()
+    now_us = service.now_us()
     policy_row: Row = {
-        "id": authority.new_id(),
+        "id": service.new_id(),
         "lookup": name.lower(),
         "default_version": 1,
         "last_version": 1,
@@ -108,7 +108,7 @@ async def versions(db: Connection, row: Row) -> list[Row]:
 
 
 async def add_version(
-    db: Connection, authority: Service, row: Row, document: str, *, is_default: bool
+    db: Connection, service: Service, row: Row, document: str, *, is_default: bool
 ) -> Row:
     """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
     if len(await versions(db, row)) >= VERSIONS_MAX:
@@ -117,11 +117,11 @@ async def add_version(
             "new version, you must delete an existing version."
         )
         raise Refused("LimitExceeded", text)
-    number, now_us = row["last_version"] + 1, authority.now_us()
+    number, now_us = row["last_version"] + 1, service.now_us()
     await rows.update(db, TABLE, row["id"], {"last_version": number})
     version = await _add_version(db, row["id"], number, document, now_us)
     if is_default:
-        await set_default(db, authority, row, number)
+        await set_default(db, service, row, number)
     return version
 
 
@@ -133,11 +133,11 @@ async def _add_version(
     return version
 
 
-async def set_default(db: Connection, authority: Service, row: Row, number: int) -> None:
+async def set_default(db: Connection, service: Service, row: Row, number: int) -> None:
     """Set the default version of a policy."""
-    changes = {"default_version": number, "updated_us": authority.now_us()}
+    changes = {"default_version": number, "updated_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], changes)
-    await members.invalidate_permissions(db, row["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, row["project_id"], service.now_us())
 
 
 async def delete_version(db: Connection, row: Row, number: int) -> None:
@@ -154,7 +154,7 @@ async def delete_version(db: Connection, row: Row, number: int) -> None:
 # -- attachments ----------------------------------------------------------------------------------
 
 
-async def attach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
+async def attach(db: Connection, service: Service, holder: Row, policy_id: str) -> None:
     """Attach a managed policy by ID, or a built-in policy by name.
 
     The operation is idempotent.
@@ -169,15 +169,15 @@ async def attach(db: Connection, authority: Service, holder: Row, policy_id: str
         text = f"Cannot exceed quota for PoliciesPer{holder['kind'].capitalize()}: {ATTACHED_MAX}"
         raise Refused("LimitExceeded", text)
     await rows.insert(db, attachment, {"member_id": holder["id"], "policy_id": policy_id})
-    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
 
 
-async def detach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
+async def detach(db: Connection, service: Service, holder: Row, policy_id: str) -> None:
     """Detach a policy, or raise Refused (NoSuchEntity) if it is not attached."""
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if not await rows.delete(db, attachment, *same):
         raise Refused("NoSuchEntity", f"The policy was not attached to {holder['name']}.")
-    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
 
 
 async def attached_count(db: Connection, policy_id: str) -> int:
@@ -225,7 +225,7 @@ async def inline(db: Connection, holder: Row) -> list[Row]:
 
 
 async def put_inline(
-    db: Connection, authority: Service, holder: Row, name: str, document: str
+    db: Connection, service: Service, holder: Row, name: str, document: str
 ) -> None:
     """Add or replace an inline policy.
 
@@ -244,7 +244,7 @@ async def put_inline(
     await rows.delete(db, inline_policy, *same)
     row = {"member_id": holder["id"], "name": name, "document": document}
     await rows.insert(db, inline_policy, row)
-    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
 
 
 async def get_inline(db: Connection, holder: Row, name: str) -> Row:
@@ -256,12 +256,12 @@ async def get_inline(db: Connection, holder: Row, name: str) -> Row:
     raise Refused("NoSuchEntity", text)
 
 
-async def delete_inline(db: Connection, authority: Service, holder: Row, name: str) -> None:
+async def delete_inline(db: Connection, service: Service, holder: Row, name: str) -> None:
     """Delete an inline policy, or raise Refused (NoSuchEntity)."""
     await get_inline(db, holder, name)
     same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
     await rows.delete(db, inline_policy, *same)
-    await members.invalidate_permissions(db, holder["project_id"], authority.now_us())
+    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
 
 
 # -- effective policies ---------------------------------------------------------------------------

@@ -47,7 +47,7 @@ class IssuedSession(NamedTuple):
 
 
 def issue_session(
-    authority: Service,
+    service: Service,
     parent: str,
     seconds: int,
     *,
@@ -57,13 +57,13 @@ def issue_session(
     policy: str = "",
 ) -> IssuedSession:
     """Create a session that lasts `seconds`, but not beyond a nonzero `ends_us`."""
-    end_us = authority.now_us() + seconds * SECOND_US
-    random = authority.env.random_bytes
+    end_us = service.now_us() + seconds * SECOND_US
+    random = service.env.random_bytes
     access = ACCESS + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
     session = Session(secret, parent, min(end_us, ends_us or end_us), role_id, name, policy)
     blob = msgspec.json.encode(session).decode()
-    sealed = authority.vault.seal(_name(access), blob)
+    sealed = service.vault.encrypt(_name(access), blob)
     return IssuedSession(access, base64.b64encode(sealed).decode(), session)
 
 
@@ -73,7 +73,7 @@ def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
         return None
     try:
         sealed = base64.b64decode(token, validate=True)
-        return msgspec.json.decode(vault.open(_name(access), sealed), type=Session)
+        return msgspec.json.decode(vault.decrypt(_name(access), sealed), type=Session)
     except (Corrupt, binascii.Error, ValueError):
         return None
 

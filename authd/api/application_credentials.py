@@ -108,9 +108,9 @@ def parse_expiry(text: str | None, now_us: int) -> int | None:
 class ApplicationCredentials:
     """Operations on application credentials."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v3/users/{user_id}/application_credentials"
@@ -186,16 +186,16 @@ class ApplicationCredentials:
             raise forbidden(
                 "An application credential must be for the project that the token is scoped to."
             )
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         secret = attributes.get("secret") or secret_word(
-            self._authority.env.random_bytes, SECRET_BYTES
+            self._service.env.random_bytes, SECRET_BYTES
         )
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "user_id": identity.user_id,
             "project_id": identity.project_id,
             "name": attributes["name"],
-            "hash": await self._authority.hasher.hash(
+            "hash": await self._service.hasher.hash(
                 secret, login_source_of(call.request.peer, identity.user_id)
             ),
             "description": attributes.get("description"),
@@ -205,7 +205,7 @@ class ApplicationCredentials:
             "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
         }
         rules = [
-            {**rule, "id": self._authority.new_id()} if rule.keys() >= PARTS else rule
+            {**rule, "id": self._service.new_id()} if rule.keys() >= PARTS else rule
             for rule in attributes.get("access_rules", [])
         ]
         async with self._database.write() as db:
@@ -271,7 +271,7 @@ class ApplicationCredentials:
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=True)
-            await application_credentials.delete(db, row, self._authority.now_us())
+            await application_credentials.delete(db, row, self._service.now_us())
 
 
 async def get_role(db: Connection, role_ref: dict[str, str]) -> Row:
@@ -296,8 +296,8 @@ def format_expiry(us: int | None) -> str | None:
 class AccessRules:
     """Operations on the access rules of a user."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v3/users/{user_id}/access_rules"

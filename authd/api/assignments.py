@@ -34,8 +34,8 @@ EXCLUSIVE = (
 class RoleAssignments:
     """The list operation for role assignments."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         return [Route("GET", "/v3/role_assignments", "identity:list_role_assignments", self.list)]
@@ -241,7 +241,7 @@ class Names:
             }
         return names
 
-    def shown(self, kind: str, name: str) -> dict[str, Any]:
+    def render(self, kind: str, name: str) -> dict[str, Any]:
         """Return the ID, name and domain of an entity."""
         row = self._rows.get((kind, name))
         if row is None:
@@ -249,7 +249,7 @@ class Names:
         body: dict[str, Any] = {"id": name, "name": row["name"]}
         domain_id = row["domain_id"]
         if domain_id and kind != "domain":
-            body["domain"] = self.shown("domain", domain_id)
+            body["domain"] = self.render("domain", domain_id)
         return body
 
 
@@ -257,7 +257,7 @@ def render(call: ApiRequest, assignment: Assignment, names: Names | None) -> dic
     """Render an assignment, with a link to the grant that it derives from."""
 
     def ref(kind: str, name: str) -> dict[str, Any]:
-        return names.shown(kind, name) if names else {"id": name}
+        return names.render(kind, name) if names else {"id": name}
 
     scope: dict[str, Any] = {"system": {"all": True}}
     if assignment.target != "system":

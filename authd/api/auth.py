@@ -51,11 +51,11 @@ LOGIN = ObjectSchema(
 class Auth:
     """Operations on tokens."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
-        self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-        self._views = TokenBodyCache(authority)
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._verifier = Authenticator(service.env, service.keyring, service.revoked)
+        self._views = TokenBodyCache(service)
 
     def routes(self) -> list[Route]:
         return [
@@ -73,14 +73,14 @@ class Auth:
         """Authenticate the caller and issue a token for the requested scope."""
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
-        proof = await self._prove(call, auth["identity"])
+        proof = await self._authenticate(call, auth["identity"])
         if not mfa_rules.satisfied(proof.user["options"], proof.methods):
             return self._receipt(proof)
         if scope.kind == "trust":
-            proof = await with_trust(self._authority, proof, scope.name.id or scope.name.name)
-        return await issue_token_response(self._authority, call, proof, scope)
+            proof = await with_trust(self._service, proof, scope.name.id or scope.name.name)
+        return await issue_token_response(self._service, call, proof, scope)
 
-    async def _prove(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
+    async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
         """Combine the results of the receipt and all authentication methods.
 
         TOTP runs last, because it is checked only together with another method.
@@ -88,7 +88,7 @@ class Auth:
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
             raise bad_request("Expecting to find a method in identity.methods.")
-        proof = await self._earlier(call)
+        proof = await self._result_from_receipt(call)
         for name in names:
             method = METHODS.get(name)
             if method is None:
@@ -96,14 +96,14 @@ class Auth:
             payload = identity.get(name)
             if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
-            result = await method(self._authority, payload, Attempt(call.request.peer, proof))
+            result = await method(self._service, payload, Attempt(call.request.peer, proof))
             proof = result if proof is None else combine(proof, result)
         assert proof is not None
         return proof
 
     # -- receipts for multi-step login ------------------------------------------------------------
 
-    async def _earlier(self, call: ApiRequest) -> AuthResult | None:
+    async def _result_from_receipt(self, call: ApiRequest) -> AuthResult | None:
         """Return the result recorded in the request's receipt, or None without one.
 
         Raises:
@@ -113,13 +113,13 @@ class Auth:
         if presented is None:
             return None
         try:
-            receipt = unseal(self._authority.keyring.keys, presented, RECEIPT_PREFIX)
+            receipt = unseal(self._service.keyring.keys, presented, RECEIPT_PREFIX)
         except Refused:
             raise unauthorized("The auth receipt is invalid or expired.") from None
-        now_us = self._authority.now_us()
-        if now_us >= receipt.expires_us or self._authority.revoked.revoked(receipt):
+        now_us = self._service.now_us()
+        if now_us >= receipt.expires_us or self._service.revoked.revoked(receipt):
             raise unauthorized("The auth receipt is invalid or expired.")
-        earlier = await result_for_identity(self._authority, receipt)
+        earlier = await result_for_identity(self._service, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
     def _receipt(self, proof: AuthResult) -> ApiResponse:
@@ -130,18 +130,18 @@ class Auth:
         """
         if proof.expires_us is not None or proof.application_credential is not None:
             raise unauthorized()
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         identity = Identity(
             user_id=proof.user["id"],
             user_domain_id=proof.user["domain_id"],
             methods=proof.methods,
             issued_us=proof.read_us or now_us,
             expires_us=now_us + RECEIPT_LIFETIME_US,
-            audit_ids=(audit_text(self._authority.env.random_bytes(16)),),
+            audit_ids=(audit_text(self._service.env.random_bytes(16)),),
         )
-        key = self._authority.keyring.primary
+        key = self._service.keyring.primary
         assert key is not None
-        nonce = self._authority.env.random_bytes(NONCE_BYTES)
+        nonce = self._service.env.random_bytes(NONCE_BYTES)
         body = {
             "receipt": {
                 "methods": list(proof.methods),
@@ -197,7 +197,7 @@ class Auth:
         call.allow(token={"user_id": subject.user_id})
         reject_other_tokens(call.identity, subject)
         async with self._database.write() as db:
-            now_us = self._authority.now_us()
+            now_us = self._service.now_us()
             login = revocations.parent_mark_of(subject)
             await revocations.add_under_parent(db, login, AUDIT, subject.audit_id, now_us)
 
@@ -241,10 +241,10 @@ def groups_of(identity: Identity) -> tuple[str, ...]:
 
 
 async def issue_token_response(
-    authority: Service, call: ApiRequest, proof: AuthResult, scope: Scope
+    service: Service, call: ApiRequest, proof: AuthResult, scope: Scope
 ) -> ApiResponse:
     """Issue a token and return the response that carries it."""
-    async with authority.database.read() as db:
-        identity = await tokens.identity_for(authority, db, proof, scope)
+    async with service.database.read() as db:
+        identity = await tokens.identity_for(service, db, proof, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
-    return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(authority, identity)),))
+    return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(service, identity)),))

@@ -87,10 +87,10 @@ def check_project(call: ApiRequest, project_id: str | None) -> None:
 class Credentials:
     """Operations on credentials."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
-        self._vault = authority.vault
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._vault = service.vault
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
@@ -135,7 +135,7 @@ class Credentials:
         reject_any(call.identity)
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "project_id": None,
             **columns,
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
@@ -177,7 +177,7 @@ class Credentials:
                 check_project(call, changes["project_id"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
-            await credentials.update(db, self._vault, row, changes, self._authority.now_us())
+            await credentials.update(db, self._vault, row, changes, self._service.now_us())
         return {"credential": render(call, {**row, **changes})}
 
     def _check_ec2(self, row: Row, changes: Row) -> None:
@@ -201,16 +201,16 @@ class Credentials:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
             reject_any(call.identity)
-            await credentials.delete(db, row, self._authority.now_us())
+            await credentials.delete(db, row, self._service.now_us())
 
 
 class Ec2Credentials:
     """Operations on a user's EC2 credentials."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
-        self._vault = authority.vault
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._vault = service.vault
 
     def routes(self) -> list[Route]:
         top = "/v3/users/{user_id}/credentials/OS-EC2"
@@ -239,8 +239,8 @@ class Ec2Credentials:
         reject_any(call.identity)
         check_project(call, project_id)
         blob = {
-            "access": self._authority.new_id(),
-            "secret": self._authority.new_id(),
+            "access": self._service.new_id(),
+            "secret": self._service.new_id(),
             "trust_id": None,
         }
         row: Row = {
@@ -277,4 +277,4 @@ class Ec2Credentials:
         async with self._database.write() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
             self._check(call, row)
-            await credentials.delete(db, row, self._authority.now_us())
+            await credentials.delete(db, row, self._service.now_us())

@@ -22,9 +22,9 @@ COMPLIANCE = ("password_regex", "password_regex_description")
 class DomainOptions:
     """Operations on the configuration of domains."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
@@ -60,7 +60,7 @@ class DomainOptions:
             domain_options.check(config)
             before = await domain_options.get_options(db, domain_id)
             await domain_options.remove(db, domain_id)
-            await domain_options.store(db, self._authority.vault, domain_id, config)
+            await domain_options.store(db, self._service.vault, domain_id, config)
             stored = await domain_options.get_options(db, domain_id)
         return ApiResponse({"config": stored}, 200 if before else 201)
 
@@ -84,7 +84,7 @@ class DomainOptions:
                     await domain_options.get_options(db, domain_id), section, option
                 )
             domain_options.check(config)
-            await domain_options.store(db, self._authority.vault, domain_id, config)
+            await domain_options.store(db, self._service.vault, domain_id, config)
             stored = await domain_options.get_options(db, domain_id)
         return {"config": stored}
 
@@ -115,7 +115,7 @@ class DomainOptions:
                 "reading security compliance information for any domain other than the "
                 "default domain is not allowed or supported"
             )
-        settings = self._authority.settings
+        settings = self._service.settings
         requirements = {name: getattr(settings, name) or None for name in COMPLIANCE}
         if option is None:
             return {"config": {"security_compliance": requirements}}

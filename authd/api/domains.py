@@ -55,9 +55,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Domains:
     """Operations on domains."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/domains/{domain_id}"
@@ -89,7 +89,7 @@ class Domains:
         attributes = call.part("domain")
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": attributes.get("explicit_domain_id") or self._authority.new_id(),
+            "id": attributes.get("explicit_domain_id") or self._service.new_id(),
             "name": columns["name"],
             "description": columns.get("description") or "",
             "enabled": columns.get("enabled", True),
@@ -126,7 +126,7 @@ class Domains:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
-            await domains.update(db, row, changes, self._authority.now_us())
+            await domains.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
             changes["tags"] = await tags.get_tags(db, row["id"])
@@ -138,4 +138,4 @@ class Domains:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)
             immutable.check_delete("domain", row)
-            await domains.delete(db, row, self._authority.now_us())
+            await domains.delete(db, row, self._service.now_us())

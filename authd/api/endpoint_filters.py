@@ -48,9 +48,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class EndpointGroups:
     """Operations on endpoint groups and their project associations."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
@@ -87,7 +87,7 @@ class EndpointGroups:
                 "GET",
                 f"{TOP}/projects/{{project_id}}/endpoint_groups",
                 "identity:list_endpoint_groups_for_project",
-                self.of_project,
+                self.list_for_project,
             ),
         ]
 
@@ -103,7 +103,7 @@ class EndpointGroups:
         call.allow()
         attributes = call.part("endpoint_group")
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "name": attributes["name"],
             "description": attributes.get("description"),
             "filters": attributes["filters"],
@@ -175,7 +175,7 @@ class EndpointGroups:
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, GROUP_LINKS, **await self._pair(db, call))
 
-    async def of_project(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_project(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoint groups of a project."""
         call.allow()
         async with self._database.read() as db:
@@ -187,8 +187,8 @@ class EndpointGroups:
 class ProjectEndpoints:
     """Operations on the association of a project with single endpoints."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = f"{TOP}/projects/{{project_id}}/endpoints"

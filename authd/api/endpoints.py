@@ -52,9 +52,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Endpoints:
     """Operations on endpoints."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
@@ -83,17 +83,17 @@ class Endpoints:
             "region_id": None,
             "enabled": True,
             **columns,
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         endpoints.check_url(row["url"])
         async with self._database.write() as db:
-            await self._old_region(db, attributes, row)
+            await self._apply_legacy_region(db, attributes, row)
             await endpoints.check_references(db, row)
             await rows.insert(db, endpoints.TABLE, row)
         return {"endpoint": render(call, row)}
 
-    async def _old_region(self, db: Connection, attributes: Row, row: Row) -> None:
+    async def _apply_legacy_region(self, db: Connection, attributes: Row, row: Row) -> None:
         """Apply the legacy v2 `region` attribute, creating the region if it is missing."""
         name = attributes.get("region")
         if not name or attributes.get("region_id"):
@@ -119,7 +119,7 @@ class Endpoints:
             endpoints.check_url(changes["url"])
         async with self._database.write() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            await self._old_region(db, attributes, changes)
+            await self._apply_legacy_region(db, attributes, changes)
             await endpoints.check_references(db, changes)
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}

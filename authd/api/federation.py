@@ -122,11 +122,11 @@ def render_protocol(call: ApiRequest, row: Row) -> dict[str, Any]:
 class _ClientNamedResource:
     """Base for resources with client-chosen IDs: PUT creates and PATCH updates."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
-    async def _one(self, call: ApiRequest, table: sa.Table, kind: str) -> Row:
+    async def _get_row(self, call: ApiRequest, table: sa.Table, kind: str) -> Row:
         name = call.variables[f"{kind}_id"]
         async with self._database.read() as db:
             row = await rows.by_id(db, table, name)
@@ -200,7 +200,7 @@ class IdentityProviders(_ClientNamedResource):
         return {IDP: render_idp(call, row)}
 
     async def _create_domain(self, db: Connection, idp_id: str) -> str:
-        domain_id = self._authority.new_id()
+        domain_id = self._service.new_id()
         domain = {"id": domain_id, "name": domain_id, "enabled": True, "options": {}, "extra": {}}
         text_ = f"Auto generated federated domain for Identity Provider: {idp_id}"
         await domains.create(db, {**domain, "description": text_})
@@ -213,7 +213,7 @@ class IdentityProviders(_ClientNamedResource):
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an identity provider."""
-        return {IDP: render_idp(call, await self._one(call, users.PROVIDERS, "idp"))}
+        return {IDP: render_idp(call, await self._get_row(call, users.PROVIDERS, "idp"))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an identity provider. Disabling it revokes the tokens issued through it."""
@@ -238,7 +238,7 @@ class IdentityProviders(_ClientNamedResource):
         return {IDP: render_idp(call, changed)}
 
     async def _revoke(self, db: Connection, name: str) -> None:
-        await revocations.add(db, PROVIDER, name, self._authority.now_us())
+        await revocations.add(db, PROVIDER, name, self._service.now_us())
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an identity provider and revoke the tokens issued through it."""
@@ -352,11 +352,11 @@ class Mappings(_ClientNamedResource):
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a mapping."""
-        return {MAPPING: render_mapping(call, await self._one(call, users.MAPPINGS, MAPPING))}
+        return {MAPPING: render_mapping(call, await self._get_row(call, users.MAPPINGS, MAPPING))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a mapping's rules."""
-        await self._one(call, users.MAPPINGS, MAPPING)
+        await self._get_row(call, users.MAPPINGS, MAPPING)
         row = self._row(call)
         async with self._database.write() as db:
             await rows.update(db, users.MAPPINGS, row["id"], row)
@@ -415,12 +415,14 @@ class ServiceProviders(_ClientNamedResource):
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service provider."""
         return {
-            SERVICE: render_service_provider(call, await self._one(call, users.SERVICES, SERVICE))
+            SERVICE: render_service_provider(
+                call, await self._get_row(call, users.SERVICES, SERVICE)
+            )
         }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service provider."""
-        row = await self._one(call, users.SERVICES, SERVICE)
+        row = await self._get_row(call, users.SERVICES, SERVICE)
         attributes = without_id(call.part(SERVICE))
         if "relay_state_prefix" in attributes:
             attributes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
@@ -436,8 +438,8 @@ class ServiceProviders(_ClientNamedResource):
 class FederatedLogin:
     """Login with an identity provider's bearer token, and listing of available scopes."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def routes(self) -> list[Route]:
         login = f"{BASE}/identity_providers/{{idp_id}}/protocols/{{protocol_id}}/auth"
@@ -454,20 +456,20 @@ class FederatedLogin:
         if kind.lower() != "bearer" or not token.strip():
             raise unauthorized()
         idp_id, protocol_id = call.variables["idp_id"], call.variables["protocol_id"]
-        claims = await self._authority.oidc.claims(idp_id, token.strip())
-        proof = await users.authenticate(self._authority, idp_id, protocol_id, claims)
-        return await issue_token_response(self._authority, call, proof, Scope("unscoped"))
+        claims = await self._service.oidc.claims(idp_id, token.strip())
+        proof = await users.authenticate(self._service, idp_id, protocol_id, claims)
+        return await issue_token_response(self._service, call, proof, Scope("unscoped"))
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that the caller may scope to."""
-        return await self._reachable(call, "project")
+        return await self._list_scopes(call, "project")
 
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """List the domains that the caller may scope to."""
-        return await self._reachable(call, "domain")
+        return await self._list_scopes(call, "domain")
 
-    async def _reachable(self, call: ApiRequest, kind: str) -> dict[str, Any]:
-        async with self._authority.database.read() as db:
+    async def _list_scopes(self, call: ApiRequest, kind: str) -> dict[str, Any]:
+        async with self._service.database.read() as db:
             scope_rows = await list_available(
                 db, call.identity.user_id, kind, groups_of(call.identity)
             )

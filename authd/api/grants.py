@@ -47,9 +47,9 @@ class Grants:
     Each handler serves all actor and target types, which it reads from the path.
     """
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         route_list: list[Route] = []
@@ -58,24 +58,26 @@ class Grants:
             for target in ("project", "domain"):
                 top = f"/v3/{target}s/{{{target}_id}}/{actor_path}"
                 route_list.append(Route("GET", top, "identity:list_grants", self.list))
-                route_list += self._of(top + "/{role_id}", "identity:{}_grant")
+                route_list += self._routes_for(top + "/{role_id}", "identity:{}_grant")
                 below = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
                 route_list.append(
                     Route(
                         "GET", f"{below}/inherited_to_projects", "identity:list_grants", self.list
                     )
                 )
-                route_list += self._of(
+                route_list += self._routes_for(
                     below + "/{role_id}/inherited_to_projects", "identity:{}_grant"
                 )
             top = f"/v3/system/{actor_path}"
             route_list.append(
                 Route("GET", top, f"identity:list_system_grants_for_{actor}", self.list)
             )
-            route_list += self._of(top + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}")
+            route_list += self._routes_for(
+                top + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}"
+            )
         return route_list
 
-    def _of(self, path: str, rule: str) -> list[Route]:
+    def _routes_for(self, path: str, rule: str) -> list[Route]:
         def route(method: str, verb: str, handler: Handler) -> Route:
             return Route(method, path, rule.format(verb), handler, 204)
 
@@ -154,7 +156,7 @@ class Grants:
 
     async def revoke(self, call: ApiRequest) -> None:
         """Revoke a role, and delete the application credentials that depended on it."""
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         async with self._database.write() as db:
             subject = await self._subject(db, call)
             await grants.revoke(

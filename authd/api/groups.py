@@ -59,9 +59,9 @@ def policy_target(row: Row) -> dict[str, Any]:
 class Groups:
     """Operations on groups."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/groups", "/v3/groups/{group_id}"
@@ -77,7 +77,12 @@ class Groups:
             Route("GET", member, check, self.check, 204),
             Route("HEAD", member, check, self.check, 204),
             Route("DELETE", member, "identity:remove_user_from_group", self.remove, 204),
-            Route("GET", "/v3/users/{user_id}/groups", "identity:list_groups_for_user", self.of),
+            Route(
+                "GET",
+                "/v3/users/{user_id}/groups",
+                "identity:list_groups_for_user",
+                self.list_for_user,
+            ),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -96,7 +101,7 @@ class Groups:
         attributes = call.part("group")
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or default_domain_id(call.identity),
             "name": columns["name"],
             "description": columns.get("description") or "",
@@ -141,8 +146,8 @@ class Groups:
             call.allow(group=policy_target(row))
             await escalation.check_group(db, call, row)
             members = await groups.member_ids(db, row["id"])
-            await groups.delete(db, row, self._authority.now_us())
-            await self._forget(db, members)
+            await groups.delete(db, row, self._service.now_us())
+            await self._delete_dependent_credentials(db, members)
 
     async def members(self, call: ApiRequest) -> dict[str, Any]:
         """List a group's members. A domain-scoped caller sees only the users in that domain."""
@@ -161,7 +166,7 @@ class Groups:
             ]
         return collection(call, "users", user_rows, user_api.render, "name")
 
-    async def _both(
+    async def _group_and_user_ids(
         self, db: Connection, call: ApiRequest, *, change: bool = False
     ) -> tuple[str, str]:
         """Return the group ID and user ID in the path, after enforcing the policy rule.
@@ -179,33 +184,33 @@ class Groups:
     async def add(self, call: ApiRequest) -> None:
         """Add a user to a group."""
         async with self._database.write() as db:
-            await groups.add(db, *await self._both(db, call, change=True))
+            await groups.add(db, *await self._group_and_user_ids(db, call, change=True))
 
     async def check(self, call: ApiRequest) -> None:
         """Check that a user is in a group."""
         async with self._database.read() as db:
-            group_id, user_id = await self._both(db, call)
+            group_id, user_id = await self._group_and_user_ids(db, call)
             if not await groups.contains(db, group_id, user_id):
                 raise not_found("user in group", user_id)
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove a user from a group."""
         async with self._database.write() as db:
-            group_id, user_id = await self._both(db, call, change=True)
-            await groups.remove(db, group_id, user_id, self._authority.now_us())
-            await self._forget(db, [user_id])
+            group_id, user_id = await self._group_and_user_ids(db, call, change=True)
+            await groups.remove(db, group_id, user_id, self._service.now_us())
+            await self._delete_dependent_credentials(db, [user_id])
 
-    async def _forget(self, db: Connection, user_ids: Iterable[str]) -> None:
+    async def _delete_dependent_credentials(self, db: Connection, user_ids: Iterable[str]) -> None:
         """Delete the application credentials that depend on roles these users lost.
 
         Granting the roles again does not restore the credentials.
         """
         for user_id in user_ids:
             await application_credentials.delete_with_lost_roles(
-                db, user_id, self._authority.now_us()
+                db, user_id, self._service.now_us()
             )
 
-    async def of(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_user(self, call: ApiRequest) -> dict[str, Any]:
         """List the groups of a user."""
         async with self._database.read() as db:
             user = await users.get(db, call.variables["user_id"])

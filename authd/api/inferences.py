@@ -26,9 +26,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Inferences:
     """Operations on role inferences."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v3/roles/{prior_role_id}/implies"
@@ -94,7 +94,7 @@ class Inferences:
         """Delete an inference rule."""
         async with self._database.write() as db:
             prior, implied = await self._pair(db, call)
-            await roles.stop_implying(db, prior, implied, self._authority.now_us())
+            await roles.stop_implying(db, prior, implied, self._service.now_us())
 
     async def list_all(self, call: ApiRequest) -> dict[str, Any]:
         """List all inference rules, grouped by prior role."""

@@ -90,9 +90,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class RegisteredLimits:
     """Operations on registered limits."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
@@ -122,7 +122,7 @@ class RegisteredLimits:
                 row: Row = {
                     "description": None,
                     **attributes,
-                    "id": self._authority.new_id(),
+                    "id": self._service.new_id(),
                     "region_id": attributes.get("region_id") or "",
                 }
                 await limits.register(db, row)
@@ -158,10 +158,10 @@ class RegisteredLimits:
 class Limits:
     """Operations on limits."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
-        self._model = authority.settings.limit_model
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._model = service.settings.limit_model
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/limits", "/v3/limits/{limit_id}"
@@ -212,7 +212,7 @@ class Limits:
                 row: Row = {
                     "description": None,
                     **attributes,
-                    "id": self._authority.new_id(),
+                    "id": self._service.new_id(),
                     "region_id": attributes.get("region_id") or "",
                     "project_id": attributes.get("project_id") or "",
                     "domain_id": attributes.get("domain_id") or "",

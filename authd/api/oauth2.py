@@ -34,8 +34,8 @@ def error_response(status: int, code: str, description: str) -> ApiResponse:
 class OAuth2:
     """The token endpoint."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def routes(self) -> list[Route]:
         return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token)]
@@ -59,15 +59,15 @@ class OAuth2:
         credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
         try:
             attempt = methods.Attempt(call.request.peer)
-            proof = await methods.application_credential(self._authority, credential, attempt)
-            async with self._authority.database.read() as db:
-                identity = await tokens.identity_for(self._authority, db, proof, Scope())
+            proof = await methods.application_credential(self._service, credential, attempt)
+            async with self._service.database.read() as db:
+                identity = await tokens.identity_for(self._service, db, proof, Scope())
         except Fault as fault:
             if fault.status == 429:
                 raise
             return error_response(401, "invalid_client", "Client authentication failed.")
         lasts_s = (identity.expires_us - identity.issued_us) // 1_000_000
-        token = tokens.encrypt_token(self._authority, identity)
+        token = tokens.encrypt_token(self._service, identity)
         body = {"access_token": token, "expires_in": lasts_s, "token_type": "Bearer"}
         return ApiResponse(body, 200, NO_STORE)
 

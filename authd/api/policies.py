@@ -45,9 +45,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Policies:
     """Operations on policies."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/policies", "/v3/policies/{policy_id}"
@@ -72,7 +72,7 @@ class Policies:
         columns, extra = rows.split_extra(call.part("policy"), COLUMNS)
         row: Row = {
             **columns,
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         async with self._database.write() as db:
@@ -107,8 +107,8 @@ class Policies:
 class EndpointPolicies:
     """Operations that associate policies with endpoints, services and regions."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"
@@ -132,7 +132,9 @@ class EndpointPolicies:
             ]
         return route_list
 
-    async def _place(self, db: Connection, call: ApiRequest) -> tuple[str, AssociationTarget]:
+    async def _policy_and_target(
+        self, db: Connection, call: ApiRequest
+    ) -> tuple[str, AssociationTarget]:
         """Return the policy ID and association target in the path, or raise a 404 Fault."""
         call.allow()
         row = await policies.get(db, call.variables["policy_id"])
@@ -149,17 +151,17 @@ class EndpointPolicies:
     async def link(self, call: ApiRequest) -> None:
         """Create a policy association."""
         async with self._database.write() as db:
-            await policies.link(db, *await self._place(db, call))
+            await policies.link(db, *await self._policy_and_target(db, call))
 
     async def check(self, call: ApiRequest) -> None:
         """Check that a policy association exists."""
         async with self._database.read() as db:
-            await policies.check(db, *await self._place(db, call))
+            await policies.check(db, *await self._policy_and_target(db, call))
 
     async def unlink(self, call: ApiRequest) -> None:
         """Delete a policy association."""
         async with self._database.write() as db:
-            await policies.unlink(db, *await self._place(db, call))
+            await policies.unlink(db, *await self._policy_and_target(db, call))
 
     async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints that a policy applies to."""

@@ -87,9 +87,9 @@ def default_domain_id(identity: Identity) -> str:
 class Projects:
     """Operations on projects."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/projects/{project_id}"
@@ -145,7 +145,7 @@ class Projects:
         elif not domain_id:
             domain_id = default_domain_id(call.identity)
         return {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "domain_id": domain_id,
             "parent_id": attributes.get("parent_id") or domain_id,
             "name": columns["name"],
@@ -199,9 +199,9 @@ class Projects:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             if row["is_domain"]:
-                await domains.update(db, row, changes, self._authority.now_us())
+                await domains.update(db, row, changes, self._service.now_us())
             else:
-                await projects.update(db, row, changes, self._authority.now_us())
+                await projects.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
             changes["tags"] = await tags.get_tags(db, row["id"])
@@ -215,9 +215,9 @@ class Projects:
             await escalation.check_project(db, call, row)
             immutable.check_delete("project", row)
             if row["is_domain"]:
-                await domains.delete(db, row, self._authority.now_us())
+                await domains.delete(db, row, self._service.now_us())
             else:
-                await projects.delete(db, row, self._authority.now_us())
+                await projects.delete(db, row, self._service.now_us())
 
 
 def check_fixed(row: Row, attributes: dict[str, Any]) -> None:

@@ -39,9 +39,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Regions:
     """Operations on regions."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/regions", "/v3/regions/{region_id}"
@@ -72,7 +72,7 @@ class Regions:
         if in_path is not None and attributes.get("id", in_path) != in_path:
             raise bad_request("The ids in the path and in the body differ.")
         row: Row = {
-            "id": in_path or attributes.get("id") or self._authority.new_id(),
+            "id": in_path or attributes.get("id") or self._service.new_id(),
             "description": columns.get("description") or "",
             "parent_region_id": columns.get("parent_region_id") or None,
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},

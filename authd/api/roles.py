@@ -52,9 +52,9 @@ def allow(call: ApiRequest, row: Row) -> None:
 class Roles:
     """Operations on roles."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/roles/{role_id}"
@@ -80,7 +80,7 @@ class Roles:
         attributes = call.part("role")
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "domain_id": attributes.get("domain_id") or "",
             "name": columns["name"],
             "description": columns.get("description"),
@@ -119,7 +119,7 @@ class Roles:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
-            await roles.update(db, row, changes, self._authority.now_us())
+            await roles.update(db, row, changes, self._service.now_us())
         return {"role": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -129,4 +129,4 @@ class Roles:
             row = await roles.get(db, call.variables["role_id"])
             allow(call, row)
             immutable.check_delete("role", row)
-            await roles.delete(db, row, self._authority.now_us())
+            await roles.delete(db, row, self._service.now_us())

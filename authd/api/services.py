@@ -40,9 +40,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Services:
     """Operations on services."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/services", "/v3/services/{service_id}"
@@ -70,7 +70,7 @@ class Services:
         call.allow()
         columns, extra = rows.split_extra(call.part("service"), COLUMNS)
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "type": columns["type"],
             "enabled": columns.get("enabled", True),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},

@@ -50,8 +50,8 @@ EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, least=1)
 class Signatures:
     """Verification of signatures for services."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def routes(self) -> list[Route]:
         return [
@@ -83,25 +83,25 @@ class Signatures:
         request = parse_signed_request(fields)
         secret, identity = await self._signer(request.access)
         try:
-            ec2_signature.verify(request, secret, self._authority.now_us() // 1_000_000)
+            ec2_signature.verify(request, secret, self._service.now_us() // 1_000_000)
         except Refused:
             raise unauthorized() from None
         body = await self._render(call, identity)
         assert identity is not None, "the signature of an unknown key never verifies"
-        token = tokens.encrypt_token(self._authority, identity)
+        token = tokens.encrypt_token(self._service, identity)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
         """Return a key's secret and identity. An unknown key gets a random secret."""
-        signer = await get_signer(self._authority, access)
+        signer = await get_signer(self._service, access)
         if signer is None:
-            return self._authority.env.random_bytes(16).hex(), None
+            return self._service.env.random_bytes(16).hex(), None
         return signer
 
     async def _render(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
         if identity is None:
             raise unauthorized()
-        async with self._authority.database.read() as db:
+        async with self._service.database.read() as db:
             return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 

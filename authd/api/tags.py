@@ -24,8 +24,8 @@ REPLACE = ObjectSchema({"tags": array(TAG, most=tags.COUNT_MAX, unique=True)}, [
 class Tags:
     """Operations on the tags of projects."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v3/projects/{project_id}/tags"

@@ -77,9 +77,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Trusts:
     """Operations on trusts."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
@@ -120,10 +120,10 @@ class Trusts:
             raise forbidden("The authenticated user should match the trustor")
         if attributes.get("project_id") and not attributes.get("roles"):
             raise forbidden("At least one role should be specified")
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         extra = {name: attributes[name] for name in attributes if name not in COLUMNS | UNSETTABLE}
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "trustor_user_id": attributes["trustor_user_id"],
             "trustee_user_id": attributes["trustee_user_id"],
             "project_id": attributes.get("project_id"),
@@ -142,16 +142,18 @@ class Trusts:
             }
             source = row
             if identity.trust_id:
-                source = await self._below(db, identity.trust_id, attributes, row, role_ids)
+                source = await self._link_to_parent(
+                    db, identity.trust_id, attributes, row, role_ids
+                )
             await self._check_trustor_roles(db, source, row["project_id"], role_ids)
             await trusts.create(db, row, role_ids)
-            return {"trust": await self._whole(db, call, row)}
+            return {"trust": await self._render_with_roles(db, call, row)}
 
-    async def _below(
+    async def _link_to_parent(
         self, db: Connection, parent_id: str, attributes: Row, row: Row, role_ids: Collection[str]
     ) -> Row:
         """Link a redelegated trust to its parent, and return the root of the chain."""
-        parent = await trusts.get(db, parent_id, self._authority.now_us())
+        parent = await trusts.get(db, parent_id, self._service.now_us())
         parent_role_ids = {role["id"] for role in await trusts.get_roles(db, parent_id)}
         redelegation.check_child(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
         row["redelegated_trust_id"] = parent_id
@@ -160,7 +162,7 @@ class Trusts:
         )
         row["expires_us"] = redelegation.child_expiry(parent["expires_us"], row["expires_us"])
         while parent["redelegated_trust_id"]:
-            parent = await trusts.get(db, parent["redelegated_trust_id"], self._authority.now_us())
+            parent = await trusts.get(db, parent["redelegated_trust_id"], self._service.now_us())
         return parent
 
     async def _check_trustor_roles(
@@ -175,7 +177,9 @@ class Trusts:
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))
 
-    async def _whole(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_with_roles(
+        self, db: Connection, call: ApiRequest, row: Row
+    ) -> dict[str, Any]:
         """Render a trust with its roles."""
         role_rows = await trusts.get_roles(db, row["id"])
         roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
@@ -187,7 +191,7 @@ class Trusts:
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.absence_is_open = True  # An exhausted trust returns 404 to its trustee.
-        row = await trusts.get(db, call.variables["trust_id"], self._authority.now_us())
+        row = await trusts.get(db, call.variables["trust_id"], self._service.now_us())
         parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
         call.allow(trust=parties)
         reject_for_trusts(call.identity)
@@ -196,14 +200,14 @@ class Trusts:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a trust."""
         async with self._database.read() as db:
-            return {"trust": await self._whole(db, call, await self._get(db, call))}
+            return {"trust": await self._render_with_roles(db, call, await self._get(db, call))}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a trust and all trusts redelegated from it."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             reject_other_trusts(call.identity, row["redelegated_trust_id"])
-            await trusts.delete(db, row["id"], self._authority.now_us())
+            await trusts.delete(db, row["id"], self._service.now_us())
 
     async def roles(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles that a trust delegates."""

@@ -104,9 +104,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Users:
     """Operations on users."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/users/{user_id}"
@@ -152,9 +152,9 @@ class Users:
         attributes = call.part("user")
         domain_id = attributes.get("domain_id") or default_domain_id(call.identity)
         columns, extra = rows.split_extra(attributes, COLUMNS)
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "domain_id": domain_id,
             "name": columns["name"],
             "enabled": columns.get("enabled", True),
@@ -182,9 +182,9 @@ class Users:
         password = attributes.get("password")
         if password is None:
             return None
-        password_rules.check_strength(self._authority.settings, password)
+        password_rules.check_strength(self._service.settings, password)
         source = login_source_of(call.request.peer, call.identity.user_id)
-        return await self._authority.hasher.hash(password, source)
+        return await self._service.hasher.hash(password, source)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a user."""
@@ -218,7 +218,7 @@ class Users:
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
             await check_default_project(db, changes.get("default_project_id"))
-            await users.update(db, row, changes, self._authority.now_us())
+            await users.update(db, row, changes, self._service.now_us())
             row |= changes
             if hashed is not None:
                 await self._set_password(db, row, hashed)
@@ -230,28 +230,28 @@ class Users:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
             await escalation.check_user(db, call, row)
-            await users.delete(db, row, self._authority.now_us())
+            await users.delete(db, row, self._service.now_us())
 
     async def change_password(self, call: ApiRequest) -> None:
         """Change the user's password, authenticated by the old one instead of a token."""
         attributes = call.part("user")
         user_id = call.variables["user_id"]
         source = login_source_of(call.request.peer, user_id)
-        self._authority.hasher.check_capacity(source)
+        self._service.hasher.check_capacity(source)
         async with self._database.read() as db:
             row = await rows.by_id(db, users.TABLE, user_id)
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
         usable = row if row and row["enabled"] and domain and domain["enabled"] else None
         current = await logins.check(
-            self._authority, usable, attributes["original_password"], source, expired_too=True
+            self._service, usable, attributes["original_password"], source, expired_too=True
         )
         assert row is not None
-        settings, now_us = self._authority.settings, self._authority.now_us()
+        settings, now_us = self._service.settings, self._service.now_us()
         password_rules.check_changeable(row["options"])
         password_rules.check_age(settings, current, now_us)
         password_rules.check_strength(settings, attributes["password"])
         await self._check_history(source, attributes["password"])
-        hashed = await self._authority.hasher.hash(attributes["password"], source)
+        hashed = await self._service.hasher.hash(attributes["password"], source)
         async with self._database.write() as db:
             newest = await users.current_password(db, user_id)
             if newest is None or newest["id"] != current["id"]:
@@ -270,12 +270,12 @@ class Users:
             stored = await users.current_password(db, row["id"])
         password = call.part("user")["password"]
         source = login_source_of(call.request.peer, call.identity.user_id)
-        if stored is None or not await self._authority.hasher.verify(
+        if stored is None or not await self._service.hasher.verify(
             password, stored["hash"], source
         ):
             return {"password": "wrong"}
-        now_us = self._authority.now_us()
-        if not row["enabled"] or password_rules.inactive(self._authority.settings, row, now_us):
+        now_us = self._service.now_us()
+        if not row["enabled"] or password_rules.inactive(self._service.settings, row, now_us):
             return {"password": "disabled"}
         is_over = password_rules.expired(row["options"], stored["expires_us"], now_us)
         return {"password": "expired" if is_over else "right"}
@@ -284,7 +284,7 @@ class Users:
         self, db: Connection, row: Row, hashed: str, *, self_service: bool = False
     ) -> None:
         """Store a new password according to the password rules, and set its expiry in `row`."""
-        settings, now_us = self._authority.settings, self._authority.now_us()
+        settings, now_us = self._service.settings, self._service.now_us()
         row["expires_us"] = password_rules.expires_us(
             settings, row["options"], now_us, self_service=self_service
         )
@@ -300,11 +300,11 @@ class Users:
 
     async def _check_history(self, source: LoginSource, password: str) -> None:
         """Raise a 400 Fault if the password was used recently."""
-        settings = self._authority.settings
+        settings = self._service.settings
         async with self._database.read() as db:
             history = await users.passwords(db, source.name)
         for old in history[: settings.unique_last_password_count]:
-            if await self._authority.hasher.verify(password, old["hash"], source):
+            if await self._service.hasher.verify(password, old["hash"], source):
                 raise password_rules.password_reuse_error(settings)
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -315,7 +315,7 @@ class Users:
             if not call.is_allowed("admin_required"):
                 # A delegated caller may not revoke the user's sessions.
                 reject_any(call.identity)
-            await trusts.revoke_of_user(db, row["id"], self._authority.now_us())
+            await trusts.revoke_of_user(db, row["id"], self._service.now_us())
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects on which a user has a role."""

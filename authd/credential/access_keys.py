@@ -29,14 +29,14 @@ INACTIVE = "Inactive"
 STATUS = "status"  # Key in a credential's `extra`. Any value but INACTIVE means active.
 
 
-async def get_signer(authority: Service, access: str) -> tuple[str, Identity] | None:
+async def get_signer(service: Service, access: str) -> tuple[str, Identity] | None:
     """Return an access key's secret and identity, or None if the key is not valid.
 
     The key has its user's current roles on its project. If it was created through a trust or
     application credential, it is limited to those roles too.
     """
-    async with authority.database.read() as db:
-        key = await credentials.get_ec2(db, authority.vault, access)
+    async with service.database.read() as db:
+        key = await credentials.get_ec2(db, service.vault, access)
         if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
         user = await methods.find_user(db, Name(id=key["user_id"]))
@@ -45,18 +45,18 @@ async def get_signer(authority: Service, access: str) -> tuple[str, Identity] | 
         proof = AuthResult(user, ("ec2credential",))
         if key["application_credential_id"]:
             row = await rows.by_id(db, application_credential, key["application_credential_id"])
-            now_us = authority.now_us()
+            now_us = service.now_us()
             if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
                 return None
             proof = proof._replace(application_credential=row)
         elif key["trust_id"]:
             row = await rows.by_id(db, trusts.TABLE, key["trust_id"])
-            if row is None or trusts.has_ended(row, authority.now_us()):
+            if row is None or trusts.has_ended(row, service.now_us()):
                 return None
             proof = proof._replace(trust=row)
         scope = Scope("project", Name(id=key["project_id"]))
         try:
-            identity = await tokens.identity_for(authority, db, proof, scope)
+            identity = await tokens.identity_for(service, db, proof, scope)
         except Fault:
             return None
     if identity.project_id != key["project_id"]:
@@ -64,7 +64,7 @@ async def get_signer(authority: Service, access: str) -> tuple[str, Identity] | 
     return key["secret"], msgspec.structs.replace(identity, access_key=access)
 
 
-async def get_key_holder(authority: Service, access: str, token: str = "") -> KeyReply | None:
+async def get_key_holder(service: Service, access: str, token: str = "") -> KeyReply | None:
     """Return the secret and signer of an access key and optional session token.
 
     Return None if the key is not valid.
@@ -73,19 +73,19 @@ async def get_key_holder(authority: Service, access: str, token: str = "") -> Ke
     expiry to the client.
     """
     if not token:
-        return await _lookup_access_key(authority, access)
-    session = sessions.decrypt_session(authority.vault, access, token)
-    parent = None if session is None else await _lookup_access_key(authority, session.parent)
+        return await _lookup_access_key(service, access)
+    session = sessions.decrypt_session(service.vault, access, token)
+    parent = None if session is None else await _lookup_access_key(service, session.parent)
     if session is None or parent is None:
         return None
     if session.role_id:
-        return await _lookup_role_session(authority, session, parent)
+        return await _lookup_role_session(service, session, parent)
     return msgspec.structs.replace(parent, secret=session.secret, ends_us=session.ends_us)
 
 
-async def _lookup_access_key(authority: Service, access: str) -> KeyReply | None:
-    async with authority.database.read() as db:
-        key = await credentials.get_ec2(db, authority.vault, access)
+async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
+    async with service.database.read() as db:
+        key = await credentials.get_ec2(db, service.vault, access)
         if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
         number = await numbers.get_number(db, key["project_id"])
@@ -95,24 +95,24 @@ async def _lookup_access_key(authority: Service, access: str) -> KeyReply | None
                 return None
             if await methods.find_user(db, Name(id=user["id"])) is None:
                 return None
-            identity = await _identity(authority, db, user, members.full_name(user))
+            identity = await _identity(service, db, user, members.full_name(user))
             if identity is None:
                 return None
             identity = msgspec.structs.replace(identity, access_key=access)
             allowed = (await policies.documents(db, user),)
             return KeyReply(key["secret"], identity, policies=allowed, account_number=number)
-    person = await get_signer(authority, access)
+    person = await get_signer(service, access)
     return None if person is None else KeyReply(*person, account_number=number)
 
 
 async def _lookup_role_session(
-    authority: Service, session: Session, parent: KeyReply
+    service: Service, session: Session, parent: KeyReply
 ) -> KeyReply | None:
-    async with authority.database.read() as db:
+    async with service.database.read() as db:
         role = await rows.by_id(db, members.TABLE, session.role_id)
         if role is None:
             return None
-        identity = await _identity(authority, db, role, f"{role['name']}/{session.name}")
+        identity = await _identity(service, db, role, f"{role['name']}/{session.name}")
         if identity is None:
             return None
         allowed: tuple[tuple[str, ...], ...] = (await policies.documents(db, role),)
@@ -128,7 +128,7 @@ async def _lookup_role_session(
     )
 
 
-async def _identity(authority: Service, db: Connection, member: Row, name: str) -> Identity | None:
+async def _identity(service: Service, db: Connection, member: Row, name: str) -> Identity | None:
     """Return the role-less identity of an IAM user or role.
 
     Return None if its project or domain is missing or disabled.
@@ -139,7 +139,7 @@ async def _identity(authority: Service, db: Connection, member: Row, name: str) 
     domain = await rows.by_id(db, project, home["domain_id"] or home["id"])
     if domain is None or not domain["enabled"]:
         return None
-    now_us = authority.now_us()
+    now_us = service.now_us()
     return Identity(
         user_id=member["id"],
         user_name=name,

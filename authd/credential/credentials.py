@@ -60,7 +60,7 @@ async def get(db: Connection, vault: Vault, credential_id: str) -> Row:
 
 def decrypt_row(vault: Vault, row: Row) -> Row:
     """Return the row with a decrypted `blob` instead of `encrypted_blob`."""
-    blob = vault.open(row["id"], row["encrypted_blob"])
+    blob = vault.decrypt(row["id"], row["encrypted_blob"])
     return {
         **{name: row[name] for name in row if name not in {"encrypted_blob", "lookup"}},
         "blob": blob,
@@ -146,7 +146,7 @@ async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
             if other["id"] != row["id"]:
                 raise conflict("Conflict occurred attempting to store credential - it exists.")
     columns = {name: value for name, value in row.items() if name != "blob"}
-    return {**columns, "encrypted_blob": vault.seal(row["id"], row["blob"]), "lookup": lookup}
+    return {**columns, "encrypted_blob": vault.encrypt(row["id"], row["blob"]), "lookup": lookup}
 
 
 async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:

@@ -11,7 +11,7 @@ from core.api.fault import forbidden, not_found
 from core.sql import rows
 
 
-async def with_trust(authority: Service, proof: AuthResult, trust_id: str) -> AuthResult:
+async def with_trust(service: Service, proof: AuthResult, trust_id: str) -> AuthResult:
     """Bind a trustee's authentication result to a trust, and consume one use.
 
     Raises:
@@ -19,8 +19,8 @@ async def with_trust(authority: Service, proof: AuthResult, trust_id: str) -> Au
     """
     if proof.application_credential is not None or proof.trust is not None:
         raise forbidden("Delegated tokens cannot use a trust.")
-    now_us = authority.now_us()
-    async with authority.database.write() as db:
+    now_us = service.now_us()
+    async with service.database.write() as db:
         row = await rows.by_id(db, trust, trust_id)
         if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
             raise not_found("trust", trust_id)

@@ -30,7 +30,7 @@ class Vault:
         self._keyring = Keyring(directory)
         self._keyring.load()
 
-    def seal(self, name: str, blob: str) -> bytes:
+    def encrypt(self, name: str, blob: str) -> bytes:
         """Encrypt a blob and bind it to the credential ID `name`."""
         key = self._keyring.primary
         assert key is not None
@@ -38,7 +38,7 @@ class Vault:
         sealed = key.cipher.encrypt(nonce, blob.encode(), _DOMAIN + name.encode())
         return key.print + nonce + sealed
 
-    def open(self, name: str, sealed: bytes) -> str:
+    def decrypt(self, name: str, sealed: bytes) -> str:
         """Decrypt a blob.
 
         Raises:

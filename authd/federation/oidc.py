@@ -62,7 +62,7 @@ class _ProviderMetadata(NamedTuple):
 
     document: dict[str, Any]
     keys: jwt.PyJWKSet
-    asked_us: int
+    fetched_us: int
 
 
 class OpenIdConnect:
@@ -71,7 +71,7 @@ class OpenIdConnect:
     def __init__(self, env: Env, path: Path) -> None:
         self._env = env
         self._path = path
-        self._known: dict[str, _ProviderMetadata] = {}
+        self._metadata_cache: dict[str, _ProviderMetadata] = {}
         self._client = ExternalClient(by_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
@@ -103,11 +103,11 @@ class OpenIdConnect:
         provider = self.provider(idp_id)
         if len(token) > TOKEN_CHARS_MAX:
             raise unauthorized()
-        metadata = await self._publication(provider, again=False)
+        metadata = await self._get_metadata(provider, again=False)
         if token.count(".") == 2:
-            claims = await self._of_jwt(provider, metadata, token)
+            claims = await self._verify_jwt(provider, metadata, token)
         else:
-            claims = await self._introspected(provider, metadata, token)
+            claims = await self._introspect(provider, metadata, token)
         userinfo = metadata.document.get("userinfo_endpoint")
         if userinfo and "sub" in claims:
             more = await self._userinfo(str(userinfo), token)
@@ -115,7 +115,7 @@ class OpenIdConnect:
                 claims = {**more, **claims}
         return {**claims, "iss": provider.issuer}
 
-    async def _of_jwt(
+    async def _verify_jwt(
         self, provider: Provider, metadata: _ProviderMetadata, token: str
     ) -> dict[str, Any]:
         import jwt
@@ -124,7 +124,7 @@ class OpenIdConnect:
             kid = jwt.get_unverified_header(token).get("kid")
             key = _key(metadata.keys, kid)
             if key is None:
-                key = _key((await self._publication(provider, again=True)).keys, kid)
+                key = _key((await self._get_metadata(provider, again=True)).keys, kid)
             if key is None:
                 raise unauthorized()
             claims: dict[str, Any] = jwt.decode(
@@ -146,7 +146,7 @@ class OpenIdConnect:
             raise unauthorized()
         return claims
 
-    async def _introspected(
+    async def _introspect(
         self, provider: Provider, metadata: _ProviderMetadata, token: str
     ) -> dict[str, Any]:
         endpoint = metadata.document.get("introspection_endpoint")
@@ -171,17 +171,17 @@ class OpenIdConnect:
         except Fault:
             return {}  # An ID token gives no access to the userinfo endpoint.
 
-    async def _publication(self, provider: Provider, *, again: bool) -> _ProviderMetadata:
+    async def _get_metadata(self, provider: Provider, *, again: bool) -> _ProviderMetadata:
         """Return the provider's metadata and keys, refetching them if they are stale.
 
         Pass `again` after a key lookup fails, to refetch sooner.
         """
         import jwt
 
-        metadata = self._known.get(provider.issuer)
+        metadata = self._metadata_cache.get(provider.issuer)
         now_us = self._env.wall_us()
         fresh_us = KEYS_REFETCH_US if again else KEYS_FRESH_US
-        if metadata is not None and now_us - metadata.asked_us < fresh_us:
+        if metadata is not None and now_us - metadata.fetched_us < fresh_us:
             return metadata
         base = provider.issuer.rstrip("/")
         document = await self._fetch(f"{base}/.well-known/openid-configuration", {})
@@ -195,7 +195,7 @@ class OpenIdConnect:
             metadata = _ProviderMetadata(document, jwt.PyJWKSet.from_dict(keys), now_us)
         except jwt.PyJWTError:
             raise Fault(503, "The identity provider publishes no keys.") from None
-        self._known[provider.issuer] = metadata
+        self._metadata_cache[provider.issuer] = metadata
         return metadata
 
     async def _fetch(

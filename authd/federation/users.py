@@ -38,14 +38,14 @@ async def get_protocol(db: Connection, idp_id: str, protocol_id: str) -> tuple[R
 
 
 async def authenticate(
-    authority: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
+    service: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
 ) -> AuthResult:
     """Map verified claims to a local user and return the authentication result.
 
     Raises:
         Fault: The claims map to no enabled user (401), or the protocol is unknown (404).
     """
-    async with authority.database.write() as db:
+    async with service.database.write() as db:
         provider, _, mapping = await get_protocol(db, idp_id, protocol_id)
         if provider["remote_ids"] and claims.get("iss") not in provider["remote_ids"]:
             raise unauthorized("The issuer is not one of the identity provider's remote ids.")
@@ -54,13 +54,13 @@ async def authenticate(
             user = await _local_user(db, mapped.user, provider["domain_id"])
         else:
             subject = str(claims.get("sub") or mapped.user.id or mapped.user.name)
-            user = await _shadow_user(authority, db, (provider, protocol_id, subject), mapped.user)
-            await _provision(authority, db, provider["domain_id"], user, mapped)
+            user = await _shadow_user(service, db, (provider, protocol_id, subject), mapped.user)
+            await _provision(service, db, provider["domain_id"], user, mapped)
         groups = await _groups(db, mapped, provider["domain_id"])
     if not user["enabled"]:
         raise unauthorized()
     ttl = provider["authorization_ttl"]
-    expires_us = None if not ttl else authority.now_us() + ttl * 60_000_000
+    expires_us = None if not ttl else service.now_us() + ttl * 60_000_000
     return AuthResult(
         user, ("mapped",), expires_us, federation=(idp_id, protocol_id, tuple(groups))
     )
@@ -89,7 +89,7 @@ async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> 
 
 
 async def _shadow_user(
-    authority: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
+    service: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
 ) -> Row:
     """Return the shadow user for a federated identity, creating it on first login."""
     provider, protocol_id, subject = federated_id
@@ -103,9 +103,9 @@ async def _shadow_user(
     name = mapped_user.name
     if await users.get_by_name(db, domain_id, name) is not None:
         name = f"{name} ({provider['id']}/{protocol_id}/{subject})"[:255]
-    now_us = authority.now_us()
+    now_us = service.now_us()
     row: Row = {
-        "id": authority.new_id(),
+        "id": service.new_id(),
         "domain_id": domain_id,
         "name": name,
         "enabled": True,
@@ -138,14 +138,14 @@ async def _groups(db: Connection, mapped: MappingResult, default: str) -> list[s
 
 
 async def _provision(
-    authority: Service, db: Connection, domain_id: str, user: Row, mapped: MappingResult
+    service: Service, db: Connection, domain_id: str, user: Row, mapped: MappingResult
 ) -> None:
     """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:
         project = await projects.get_by_name(db, domain_id, name)
         if project is None:
             project = {
-                "id": authority.new_id(),
+                "id": service.new_id(),
                 "domain_id": domain_id,
                 "parent_id": domain_id,
                 "name": name,

@@ -33,11 +33,11 @@ class Hasher:
 
     def __init__(self, env: Env, familiar: KnownAddresses) -> None:
         self._env = env
-        self._familiar = familiar
+        self._known_addresses = familiar
         self._argon2 = argon2.PasswordHasher(PASSES, MEMORY_KIB, 1, type=Type.ID)
         self._dummy = ""
-        self._turns = FairQueue(WORKERS)
-        self._under_way: dict[tuple[LoginSource, str, str | None], asyncio.Task[bool]] = {}
+        self._queue = FairQueue(WORKERS)
+        self._in_progress: dict[tuple[LoginSource, str, str | None], asyncio.Task[bool]] = {}
         self.verified = 0  # Number of verifications, each of which takes the same time.
 
     async def hash(self, password: str, source: LoginSource) -> str:
@@ -48,7 +48,7 @@ class Hasher:
         Raises:
             Fault: The source has too many queued requests (429).
         """
-        async with self._turns.turn(source, familiar=True):
+        async with self._queue.slot(source, familiar=True):
             return await self.hash_now(password)
 
     async def hash_now(self, password: str) -> str:
@@ -60,7 +60,7 @@ class Hasher:
 
     def check_capacity(self, source: LoginSource) -> None:
         """Raise a 429 Fault if `verify` would."""
-        self._turns.check_capacity(source, familiar=source in self._familiar)
+        self._queue.check_capacity(source, familiar=source in self._known_addresses)
 
     async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:
         """Return True if the password matches the stored hash.
@@ -72,16 +72,16 @@ class Hasher:
             Fault: The source has too many queued requests (429).
         """
         question = (source, password, stored)
-        verification = self._under_way.get(question)
+        verification = self._in_progress.get(question)
         if verification is None:
             verification = asyncio.create_task(self._verify(*question))
-            self._under_way[question] = verification
-            verification.add_done_callback(lambda _: self._under_way.pop(question))
+            self._in_progress[question] = verification
+            verification.add_done_callback(lambda _: self._in_progress.pop(question))
         return await asyncio.shield(verification)  # Other callers may share this task.
 
     async def _verify(self, source: LoginSource, password: str, stored: str | None) -> bool:
         self.verified += 1
-        async with self._turns.turn(source, familiar=source in self._familiar):
+        async with self._queue.slot(source, familiar=source in self._known_addresses):
             if not self._dummy:
                 self._dummy = await self.hash_now("")
             against = self._dummy if stored is None else stored

@@ -22,38 +22,38 @@ Ticket = asyncio.Future[None]
 
 
 class WaitQueue:
-    """A tree of queues that `take` serves round-robin."""
+    """A tree of queues that `pop` serves round-robin."""
 
     def __init__(self) -> None:
         self.length = 0
-        self._here: deque[Ticket] = deque()
-        self._lines: dict[str, WaitQueue] = {}
+        self._tickets: deque[Ticket] = deque()
+        self._children: dict[str, WaitQueue] = {}
 
     def add(self, path: Sequence[str], ticket: Ticket) -> None:
         """Append a ticket to the queue at `path`."""
         self.length += 1
         if path:
-            self._lines.setdefault(path[0], WaitQueue()).add(path[1:], ticket)
+            self._children.setdefault(path[0], WaitQueue()).add(path[1:], ticket)
         else:
-            self._here.append(ticket)
+            self._tickets.append(ticket)
 
-    def take(self) -> Ticket:
+    def pop(self) -> Ticket:
         """Remove and return the next ticket. The queue must not be empty."""
         self.length -= 1
-        if self._here:
-            return self._here.popleft()
-        name = next(iter(self._lines))
-        line = self._lines.pop(name)
-        ticket = line.take()
+        if self._tickets:
+            return self._tickets.popleft()
+        name = next(iter(self._children))
+        line = self._children.pop(name)
+        ticket = line.pop()
         if line.length:
-            self._lines[name] = line
+            self._children[name] = line
         return ticket
 
     def waiting(self, path: Sequence[str]) -> int:
         """Return the number of tickets waiting under `path`."""
         if not path:
             return self.length
-        line = self._lines.get(path[0])
+        line = self._children.get(path[0])
         return 0 if line is None else line.waiting(path[1:])
 
 
@@ -66,10 +66,10 @@ class FairQueue:
 
     def __init__(self, places: int) -> None:
         self._free = places
-        self._line = WaitQueue()
+        self._queue = WaitQueue()
 
     @contextlib.asynccontextmanager
-    async def turn(self, source: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
+    async def slot(self, source: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
         """Acquire and hold a slot, or raise a 429 Fault if too many requests wait."""
         if self._free:
             self._free -= 1
@@ -78,7 +78,7 @@ class FairQueue:
         try:
             yield
         finally:
-            self._leave()
+            self._release()
 
     def check_capacity(self, source: LoginSource, *, familiar: bool) -> None:
         """Raise a 429 Fault if too many requests wait.
@@ -86,25 +86,25 @@ class FairQueue:
         This lets callers reject a request before any database lookup.
         """
         path = _path(source, familiar=familiar)
-        if self._line.waiting(path if familiar else path[:2]) >= WAITING_MAX:
+        if self._queue.waiting(path if familiar else path[:2]) >= WAITING_MAX:
             retry = (("Retry-After", str(RETRY_S)),)
             raise Fault(429, "Too many concurrent logins. Try again in a moment.", headers=retry)
 
     async def _wait(self, source: LoginSource, *, familiar: bool) -> None:
         self.check_capacity(source, familiar=familiar)
         ticket: Ticket = asyncio.get_running_loop().create_future()
-        self._line.add(_path(source, familiar=familiar), ticket)
+        self._queue.add(_path(source, familiar=familiar), ticket)
         try:
             await ticket
         except asyncio.CancelledError:
             if ticket.done() and not ticket.cancelled():
-                self._leave()  # The slot was granted to a cancelled waiter.
+                self._release()  # The slot was granted to a cancelled waiter.
             raise
 
-    def _leave(self) -> None:
+    def _release(self) -> None:
         """Release a slot to the next waiter that is not cancelled."""
-        while self._line.length:
-            ticket = self._line.take()
+        while self._queue.length:
+            ticket = self._queue.pop()
             if not ticket.done():
                 ticket.set_result(None)
                 return

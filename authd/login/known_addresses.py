@@ -41,7 +41,7 @@ class KnownAddresses:
     def __init__(self) -> None:
         self._failures: dict[LoginSource, Row] = {}
 
-    def welcome(self, source: LoginSource) -> None:
+    def record_success(self, source: LoginSource) -> None:
         """Record a successful login and reset the source's failure count."""
         self._failures.pop(source, None)
         if len(self._failures) >= SOURCES_MAX:

@@ -23,7 +23,7 @@ from core.sql.rows import Row
 
 
 async def check(
-    authority: Service,
+    service: Service,
     user: Row | None,
     password: str,
     source: LoginSource,
@@ -41,18 +41,18 @@ async def check(
     """
     stored = None
     if user is not None:
-        async with authority.database.read() as db:
+        async with service.database.read() as db:
             stored = await users.current_password(db, user["id"])
-    matches = await authority.hasher.verify(password, stored["hash"] if stored else None, source)
+    matches = await service.hasher.verify(password, stored["hash"] if stored else None, source)
     # Key by user ID, regardless of the name that the client used.
     here = source._replace(name=user["id"]) if user else source
-    familiar = authority.familiar.failures(here)
-    matches = await _record_attempt(authority, user if stored else None, familiar, fits=matches)
+    familiar = service.known_addresses.failures(here)
+    matches = await _record_attempt(service, user if stored else None, familiar, fits=matches)
     if not matches or user is None or stored is None:
         raise unauthorized()
-    authority.familiar.welcome(source)
-    authority.familiar.welcome(here)
-    now_us = authority.now_us()
+    service.known_addresses.record_success(source)
+    service.known_addresses.record_success(here)
+    now_us = service.now_us()
     if not expired_too and password_rules.expired(user["options"], stored["expires_us"], now_us):
         raise unauthorized(
             f"The password is expired and needs to be changed for user: {user['id']}."
@@ -61,18 +61,18 @@ async def check(
 
 
 async def _record_attempt(
-    authority: Service, user: Row | None, familiar: Row | None, *, fits: bool
+    service: Service, user: Row | None, familiar: Row | None, *, fits: bool
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
 
     The result is False for a locked account, even if the password matches. `familiar` holds the
     failure count of an address at which the user is known.
     """
-    settings, now_us = authority.settings, authority.now_us()
+    settings, now_us = service.settings, service.now_us()
     if user is not None and password_rules.inactive(settings, user, now_us):
         user, fits = None, False
     if settings.lockout_failure_attempts:
-        async with authority.database.write() as db:
+        async with service.database.write() as db:
             # Read again, because concurrent attempts may have changed the count.
             current = await rows.by_id(db, users.TABLE, user["id"]) if user else None
             open_here = current is not None and _open_here(settings, current, familiar, now_us)
@@ -89,7 +89,7 @@ async def _record_attempt(
                     db, users.TABLE, current["id"], {"failed_count": count, "failed_us": now_us}
                 )
     if fits and user and settings.disable_user_account_days_inactive:
-        await _record_activity(authority, user, now_us)
+        await _record_activity(service, user, now_us)
     return fits
 
 
@@ -106,8 +106,8 @@ async def _dummy_write(db: Connection) -> None:
     await db.execute(same)
 
 
-async def _record_activity(authority: Service, user: Row, now_us: int) -> None:
+async def _record_activity(service: Service, user: Row, now_us: int) -> None:
     """Record that a user is active, at most once a day."""
     if user["active_us"] + password_rules.DAY_US <= now_us:
-        async with authority.database.write() as db:
+        async with service.database.write() as db:
             await rows.update(db, users.TABLE, user["id"], {"active_us": now_us})

@@ -57,7 +57,7 @@ async def find_user(db: Connection, name: Name) -> Row | None:
     return row if domain is not None and domain["enabled"] else None
 
 
-async def password(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def password(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
     """Authenticate with a password.
 
     The payload is `{"user": {"id" | "name" + "domain", "password"}}`.
@@ -69,16 +69,16 @@ async def password(authority: Service, payload: dict[str, Any], attempt: Attempt
         raise unauthorized()
     name = name_of(user, "password.user")
     source = login_source_of(attempt.source, "/".join(name))
-    authority.hasher.check_capacity(source)
-    read_us = authority.now_us()
-    async with authority.database.read() as db:
+    service.hasher.check_capacity(source)
+    read_us = service.now_us()
+    async with service.database.read() as db:
         row = await find_user(db, name)
-    await logins.check(authority, row, user["password"], source)
+    await logins.check(service, row, user["password"], source)
     assert row is not None
     return AuthResult(row, ("password",), read_us=read_us)
 
 
-async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def token(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
     """Authenticate with an existing token, given as `{"id": "<token>"}`.
 
     The new token never outlives the old one or exceeds its delegation.
@@ -87,7 +87,7 @@ async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -
     presented = payload.get("id")
     if not isinstance(presented, str):
         raise bad_request("Expecting to find id in token.")
-    verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
+    verifier = Authenticator(service.env, service.keyring, service.revoked)
     try:
         # The new token inherits the access rules.
         identity = verifier.verify(presented, limited=True)
@@ -97,12 +97,12 @@ async def token(authority: Service, payload: dict[str, Any], attempt: Attempt) -
         raise forbidden(
             "A token issued for a trust or a signature cannot be used to get another token."
         )
-    return await result_for_identity(authority, identity)
+    return await result_for_identity(service, identity)
 
 
-async def result_for_identity(authority: Service, identity: Identity) -> AuthResult:
+async def result_for_identity(service: Service, identity: Identity) -> AuthResult:
     """Return the AuthResult for a verified token or receipt, or raise a 401 Fault."""
-    async with authority.database.read() as db:
+    async with service.database.read() as db:
         row = await find_user(db, Name(id=identity.user_id))
         credential = None
         if identity.application_credential_id:
@@ -125,7 +125,7 @@ async def result_for_identity(authority: Service, identity: Identity) -> AuthRes
     )
 
 
-async def totp(authority: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def totp(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
     """Authenticate with a TOTP passcode (see `authd.login.passcodes`).
 
     The payload is `{"user": {"id" | "name" + "domain", "passcode"}}`. The passcode is checked only
@@ -136,15 +136,15 @@ async def totp(authority: Service, payload: dict[str, Any], attempt: Attempt) ->
     if not isinstance(user, dict) or not isinstance(user.get("passcode"), str):
         raise bad_request("Expecting to find user.passcode in totp.")
     name = name_of(user, "totp.user")
-    async with authority.database.read() as db:
+    async with service.database.read() as db:
         row = await find_user(db, name)
     if row is None or not _is_totp_allowed(row, attempt.before):
         raise unauthorized()
-    async with authority.database.write() as db:
-        totp_credentials = await credentials.list_for_user(db, authority.vault, row["id"], "totp")
+    async with service.database.write() as db:
+        totp_credentials = await credentials.list_for_user(db, service.vault, row["id"], "totp")
         secrets = [credential["blob"] for credential in totp_credentials]
         accepted = await passcodes.consume(
-            db, row["id"], secrets, user["passcode"], authority.now_us()
+            db, row["id"], secrets, user["passcode"], service.now_us()
         )
     if not accepted:
         raise unauthorized()
@@ -159,7 +159,7 @@ def _is_totp_allowed(user: Row, before: AuthResult | None) -> bool:
 
 
 async def application_credential(
-    authority: Service, payload: dict[str, Any], attempt: Attempt
+    service: Service, payload: dict[str, Any], attempt: Attempt
 ) -> AuthResult:
     """Authenticate with an application credential.
 
@@ -171,19 +171,19 @@ async def application_credential(
     if len(secret) > PASSWORD_CHARS_MAX:
         raise unauthorized()
     source = login_source_of(attempt.source, _parse_reference(payload))
-    authority.hasher.check_capacity(source)
-    read_us = authority.now_us()
-    async with authority.database.read() as db:
+    service.hasher.check_capacity(source)
+    read_us = service.now_us()
+    async with service.database.read() as db:
         credential = await _find_application_credential(db, payload)
         row = await find_user(db, Name(id=credential["user_id"])) if credential else None
-    matches = await authority.hasher.verify(
+    matches = await service.hasher.verify(
         secret, credential["hash"] if credential else None, source
     )
     if credential is None or row is None or not matches:
         raise unauthorized()
-    authority.familiar.welcome(source)
+    service.known_addresses.record_success(source)
     expires_us = credential["expires_us"]
-    if expires_us is not None and authority.now_us() >= expires_us:
+    if expires_us is not None and service.now_us() >= expires_us:
         raise unauthorized()
     methods = ("application_credential",)
     return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)

@@ -22,8 +22,8 @@ from core.sql import rows
 class Lookups:
     """Handlers for the internal lookups of one identity service."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def table(self) -> dict[int, Lookup]:
         """Return the handlers by operation code."""
@@ -32,18 +32,18 @@ class Lookups:
             wire.ACCESS_KEY: self.access_key,
             wire.ACCESS_RULES: self.access_rules,
             wire.PROJECT: self.project,
-            wire.PEOPLE: self.people,
+            wire.PEOPLE: self.resolve_principals,
         }
 
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
         """Return an access key's secret and holder, if the holder may use its project."""
         call = msgspec.msgpack.decode(head, type=wire.KeyCall)
-        return await get_key_holder(self._authority, call.access_key, call.token)
+        return await get_key_holder(self._service, call.access_key, call.token)
 
     async def access_rules(self, head: bytes) -> wire.RulesReply:
         """Return the access rules of an application credential."""
         call = msgspec.msgpack.decode(head, type=wire.RulesCall)
-        async with self._authority.database.read() as db:
+        async with self._service.database.read() as db:
             rules = await tokens.get_access_rules(db, call.application_credential_id)
         return wire.RulesReply(tuple((r["service"], r["method"], r["path"]) for r in rules))
 
@@ -52,22 +52,22 @@ class Lookups:
 
         For a domain that acts as a project, the domain ID is the project ID.
         """
-        authority = self._authority
+        service = self._service
         project_id = msgspec.msgpack.decode(head, type=wire.ProjectCall).project_id
-        async with authority.database.read() as db:
+        async with service.database.read() as db:
             row = await rows.by_id(db, projects.TABLE, project_id)
             number = await numbers.get_number(db, project_id)
         if row is None:
             return None
         if not number:
-            async with authority.database.write() as db:
-                number = await numbers.ensure_number(db, authority.env, project_id)
+            async with service.database.write() as db:
+                number = await numbers.ensure_number(db, service.env, project_id)
         return wire.ProjectReply(row["domain_id"] or row["id"], number)
 
-    async def people(self, head: bytes) -> wire.PeopleReply:
+    async def resolve_principals(self, head: bytes) -> wire.PeopleReply:
         """Resolve the principals that a policy names to IDs."""
         call = msgspec.msgpack.decode(head, type=wire.PeopleCall)
-        async with self._authority.database.read() as db:
+        async with self._service.database.read() as db:
             return wire.PeopleReply(await principals.resolve_ids(db, call.named))
 
     async def login(self, head: bytes) -> wire.LoginReply:
@@ -82,14 +82,14 @@ class Lookups:
             raise unauthorized()
         try:
             attempt = methods.Attempt(call.source)
-            proof = await methods.password(self._authority, {"user": user_ref}, attempt)
+            proof = await methods.password(self._service, {"user": user_ref}, attempt)
         except Fault as fault:
             if fault.status == 429:
                 raise Unavailable("Busy", fault.message) from None
             raise
         scope = Scope("project", Name(name=project, domain_id=DEFAULT)) if colon else Scope()
-        async with self._authority.database.read() as db:
-            identity = await tokens.identity_for(self._authority, db, proof, scope)
+        async with self._service.database.read() as db:
+            identity = await tokens.identity_for(self._service, db, proof, scope)
         if not identity.project_id:
             raise unauthorized()
-        return wire.LoginReply(tokens.encrypt_token(self._authority, identity), identity)
+        return wire.LoginReply(tokens.encrypt_token(self._service, identity), identity)

@@ -29,21 +29,21 @@ Lookup = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 class RevocationFeed:
     """Server for `EVENTS` and for the lookups registered by operation code."""
 
-    def __init__(self, authority: Service, key: bytes, look_ups: dict[int, Lookup]) -> None:
-        self._authority = authority
-        self._look_ups = look_ups
+    def __init__(self, service: Service, key: bytes, look_ups: dict[int, Lookup]) -> None:
+        self._service = service
+        self._lookups = look_ups
         # Additional handlers on this socket, by operation code.
         self.others: dict[int, FrameHandler] = {}
-        self._server = FrameServer(authority.env, key, self._handle)
-        self._news = asyncio.Event()
-        self._told = 0  # Number of the last revocation announced to waiters.
+        self._server = FrameServer(service.env, key, self._handle)
+        self._new_events = asyncio.Event()
+        self._last_announced = 0  # Number of the last revocation announced to waiters.
         self._tasks: set[asyncio.Task[None]] = set()
-        authority.database.committed.append(self._committed)
+        service.database.committed.append(self._committed)
 
     async def listen(self, address: str) -> None:
         """Start serving at an address."""
         await self._server.listen(address)
-        if not self._authority.database.sqlite:
+        if not self._service.database.sqlite:
             self._start(self._watch())
 
     def close(self) -> None:
@@ -54,16 +54,16 @@ class RevocationFeed:
 
     async def _committed(self) -> None:
         """Wake the waiting followers if the commit added revocations, which is rare."""
-        if self._authority.revoked.last != self._told:
-            self._told = self._authority.revoked.last
-            news, self._news = self._news, asyncio.Event()
+        if self._service.revoked.last != self._last_announced:
+            self._last_announced = self._service.revoked.last
+            news, self._new_events = self._new_events, asyncio.Event()
             news.set()
 
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(POLL_EVERY_S)
             try:
-                await revocations.follow(self._authority.database, self._authority.revoked)
+                await revocations.follow(self._service.database, self._service.revoked)
             except Unavailable:  # The error has already been logged.
                 continue
             await self._committed()
@@ -73,20 +73,20 @@ class RevocationFeed:
         if other is not None:
             other(connection, frame)
             return
-        self._start(self._answer(connection, frame))
+        self._start(self._dispatch(connection, frame))
 
     def _start(self, work: Awaitable[None]) -> None:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, connection: ServerConnection, frame: Frame) -> None:
+    async def _dispatch(self, connection: ServerConnection, frame: Frame) -> None:
         try:
             if frame.operation == wire.EVENTS:
                 call = msgspec.msgpack.decode(frame.head, type=wire.EventsCall)
                 reply: msgspec.Struct | None = await self._events(call)
             else:
-                reply = await self._look_ups[frame.operation](frame.head)
+                reply = await self._lookups[frame.operation](frame.head)
         except (msgspec.MsgspecError, KeyError):
             connection.reply(frame, wire.BAD)
         except Refused:
@@ -107,8 +107,8 @@ class RevocationFeed:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (wire.POLL_S if call.wait else 0)
         while True:
-            news = self._news
-            async with self._authority.database.read() as db:
+            news = self._new_events
+            async with self._service.database.read() as db:
                 new_events = await revocations.after(db, call.after)
             left = deadline - loop.time()
             if new_events or left <= 0:

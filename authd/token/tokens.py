@@ -31,7 +31,7 @@ from core.sql.rows import Row
 
 
 async def identity_for(
-    authority: Service, db: Connection, proof: AuthResult, scope: Scope
+    service: Service, db: Connection, proof: AuthResult, scope: Scope
 ) -> Identity:
     """Return the identity for an authentication result and a scope.
 
@@ -41,11 +41,11 @@ async def identity_for(
     """
     if not mfa_rules.satisfied(proof.user["options"], proof.methods):
         raise unauthorized()
-    now_us = authority.now_us()
+    now_us = service.now_us()
     expires_us = now_us + TOKEN_LIFETIME_S * 1_000_000
     if proof.expires_us is not None:
         expires_us = min(expires_us, proof.expires_us)
-    audit_ids = [audit_text(authority.env.random_bytes(16))]
+    audit_ids = [audit_text(service.env.random_bytes(16))]
     if proof.chain_id:
         audit_ids.append(proof.chain_id)
     if proof.application_credential is not None:
@@ -202,11 +202,11 @@ async def _project(db: Connection, scope: Scope) -> Row:
     return row
 
 
-def encrypt_token(authority: Service, identity: Identity) -> str:
+def encrypt_token(service: Service, identity: Identity) -> str:
     """Encrypt an identity into a token."""
-    key = authority.keyring.primary
+    key = service.keyring.primary
     assert key is not None
-    return seal(key, authority.env.random_bytes(NONCE_BYTES), identity)
+    return seal(key, service.env.random_bytes(NONCE_BYTES), identity)
 
 
 async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:

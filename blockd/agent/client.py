@@ -22,22 +22,22 @@ class DaemonNodes:
         self._key = installation.secrets().cluster_key
         self._node = config.node
         self._trust = Trust(installation.identity) if config.cluster_listen is not None else None
-        self._own = DaemonExports(env, installation.block_socket, self._key)
-        self._others: dict[str, DaemonExports] = {}  # by address
+        self._local = DaemonExports(env, installation.block_socket, self._key)
+        self._remote: dict[str, DaemonExports] = {}  # by address
 
     def start(self) -> None:
         """Start connecting to the local daemon."""
-        self._own.start()
+        self._local.start()
 
     def stop(self) -> None:
         """Close all connections."""
-        for line in (self._own, *self._others.values()):
+        for line in (self._local, *self._remote.values()):
             line.stop()
 
     def _member(self, name: str) -> Member | None:
         return None if self._trust is None else self._trust.roster().member(name)
 
-    def near(self, host: str) -> str:
+    def node_for_host(self, host: str) -> str:
         return host if self._member(host) is not None else self._node
 
     def names(self) -> list[str]:
@@ -46,13 +46,13 @@ class DaemonNodes:
 
     def exports(self, node: str) -> DaemonExports:
         if node in {"", self._node}:
-            return self._own
+            return self._local
         member = self._member(node)
         if member is None:
             raise NotFound("NoNode", f"node {node} no longer exists")
-        line = self._others.get(member.address)
+        line = self._remote.get(member.address)
         if line is None:
             line = DaemonExports(self._env, member.address, self._key, trust=self._trust, node=node)
             line.start()
-            self._others[member.address] = line
+            self._remote[member.address] = line
         return line

@@ -110,7 +110,7 @@ class ExportManager:
         check_name(call.name)
         async with self._lock:
             if not is_view(call):
-                await self._end_lost(call.volume_id)
+                await self._close_lost(call.volume_id)
             before = self._calls.get(call.name)
             if before is not None and not is_same(before, call):
                 raise Conflict(
@@ -133,7 +133,7 @@ class ExportManager:
         try:
             return await self._serve(call, anew=True)
         except (RingstackError, OSError):
-            self._forget(call)
+            self._remove_record(call)
             raise
 
     async def close(self, name: str) -> None:
@@ -153,9 +153,9 @@ class ExportManager:
         call = self._calls.get(name)
         if call is not None:
             await self._release_disk(call)
-            self._forget(call)
+            self._remove_record(call)
 
-    def _forget(self, call: OpenCall) -> None:
+    def _remove_record(self, call: OpenCall) -> None:
         """Remove an export's record, and its attachment if no other export uses it.
 
         Raises:
@@ -309,7 +309,7 @@ class ExportManager:
                 if call.name not in self._calls or self._server.export(call.name) is not None:
                     return
                 try:
-                    await self._take_back(call)
+                    await self._restore_export(call)
                 except (RingstackError, OSError) as error:
                     log.warning("%s cannot be served yet: %s", call.name, error)
                 else:
@@ -317,13 +317,13 @@ class ExportManager:
             await asyncio.sleep(REOPEN_S[min(attempt, len(REOPEN_S) - 1)])
             attempt += 1
 
-    async def _take_back(self, call: OpenCall) -> None:
+    async def _restore_export(self, call: OpenCall) -> None:
         """Serve an export again, or drop it if its attachment has ended."""
         try:
             await self._serve(call, anew=False)
         except (NotFound, Conflict) as error:
             log.warning("%s is no longer exported: %s", call.name, error.message)
-            self._forget(call)
+            self._remove_record(call)
 
     async def watch(self) -> None:
         """Periodically release attachments that have ended."""
@@ -341,11 +341,11 @@ class ExportManager:
         ]:
             try:
                 async with self._lock:
-                    await self._end_lost(volume_id)
+                    await self._close_lost(volume_id)
             except (RingstackError, OSError) as error:
                 log.info("could not check volume %s: %s", volume_id, error)
 
-    async def _end_lost(self, volume_id: str) -> None:
+    async def _close_lost(self, volume_id: str) -> None:
         """Close all exports of a lost attachment, or restart a failed local attachment.
 
         Raises:
@@ -450,7 +450,7 @@ class ExportManager:
             export.release()
         return True
 
-    def _check_back(self, volume_ids: Sequence[str]) -> None:
+    def _check_restored(self, volume_ids: Sequence[str]) -> None:
         """Raise Unavailable until the volumes' exports are restored after a crash.
 
         Spooled writes reach a volume only when its export is restored.
@@ -461,7 +461,7 @@ class ExportManager:
                 raise Unavailable("NotServedYet", f"export {call.name} has not been restored yet")
 
     def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
-        self._check_back(volume_ids)
+        self._check_restored(volume_ids)
         names = (
             name
             for volume_id in dict.fromkeys(volume_ids)
@@ -497,7 +497,7 @@ class ExportManager:
         return set() if shared is None else shared.users
 
     def _writers(self, volume_ids: Sequence[str]) -> list[_SharedDisk]:
-        self._check_back(volume_ids)
+        self._check_restored(volume_ids)
         candidates = (
             self._disks.get((volume_id, "", 0)) for volume_id in dict.fromkeys(volume_ids)
         )

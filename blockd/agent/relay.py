@@ -36,17 +36,19 @@ class Relay:
     def __init__(self, name: str, host: str, port: int, *, secret: bytes, socket: Path) -> None:
         self._name = name
         self._path = socket
-        self._place = (host.strip("[]"), port)
+        self._address = (host.strip("[]"), port)
         self._client = PskClient(name, secret)
         self._server: asyncio.Server | None = None
-        self._carrying: set[asyncio.Task[None]] = set()
+        self._connections: set[asyncio.Task[None]] = set()
 
     async def listen(self) -> None:
         """Accept clients on the socket, which only its owner may open."""
         make_directory(self._path.parent)
         remove_socket(self._path)
         with short_path(str(self._path)) as short:
-            self._server = await asyncio.start_unix_server(self._carry, short, limit=PIECE_BYTES)
+            self._server = await asyncio.start_unix_server(
+                self._relay_connection, short, limit=PIECE_BYTES
+            )
         self._path.chmod(0o600)
         leave_to_owner(self._path)
 
@@ -55,24 +57,26 @@ class Relay:
         if self._server is not None:
             self._server.close()
             remove_socket(self._path)
-        for task in self._carrying:
+        for task in self._connections:
             task.cancel()
-        await asyncio.gather(*self._carrying, return_exceptions=True)
+        await asyncio.gather(*self._connections, return_exceptions=True)
 
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _relay_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         """Relay one client connection until either side closes."""
         task = asyncio.current_task()
         assert task is not None
-        self._carrying.add(task)
+        self._connections.add(task)
         far_writer = None
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 writer.write(Negotiation.greeting())
                 flags = await reader.readexactly(4)
                 far_reader, far_writer = await asyncio.open_connection(
-                    *self._place, limit=PIECE_BYTES
+                    *self._address, limit=PIECE_BYTES
                 )
-                await self._secure(far_reader, far_writer, flags)
+                await self._start_tls(far_reader, far_writer, flags)
             ways = (_copy_stream(reader, far_writer), _copy_stream(far_reader, writer))
             both = [asyncio.ensure_future(way) for way in ways]
             try:
@@ -82,14 +86,14 @@ class Relay:
                     way.cancel()
                 await asyncio.gather(*both, return_exceptions=True)
         except (OSError, TimeoutError, asyncio.IncompleteReadError, Corrupt) as error:
-            log.info("cannot reach %s at %s port %d: %s", self._name, *self._place, error)
+            log.info("cannot reach %s at %s port %d: %s", self._name, *self._address, error)
         finally:
-            self._carrying.discard(task)
+            self._connections.discard(task)
             for end in (writer, far_writer):
                 if end is not None:
                     end.close()
 
-    async def _secure(
+    async def _start_tls(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, flags: bytes
     ) -> None:
         """Perform the NBD client handshake up to TLS. The real client's options follow."""

@@ -48,11 +48,11 @@ class RpcServer:
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
         """Start a task that responds to one call."""
-        task = asyncio.get_running_loop().create_task(self._answer(connection, call))
+        task = asyncio.get_running_loop().create_task(self._dispatch(connection, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, connection: ServerConnection, call: Frame) -> None:
+    async def _dispatch(self, connection: ServerConnection, call: Frame) -> None:
         kind, verb = self._verbs.get(call.operation, (None, None))
         if verb is None:
             connection.reply(call, wire.BAD)
@@ -174,7 +174,7 @@ class DaemonExports:
             await self._call(wire.LIST, None), type=wire.ListReply
         ).exports
 
-    def _absent(self) -> Unavailable:
+    def _daemon_unavailable(self) -> Unavailable:
         if self._node:
             return Unavailable("NoNode", f"node {self._node} does not respond")
         return Unavailable("NoBlockDaemon", "the block daemon of this node cannot be reached")
@@ -184,7 +184,7 @@ class DaemonExports:
         try:
             async with asyncio.timeout(CALL_S):
                 if not self._link.up and not await self._link.wait_up(CONNECT_S):
-                    raise self._absent()
+                    raise self._daemon_unavailable()
                 frame = await self._link.ask(operation, 0, head)
         except TimeoutError:
             raise Unavailable("NoBlockDaemon", "the block daemon does not respond") from None

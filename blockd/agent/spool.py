@@ -113,11 +113,11 @@ class Spool:
         self._ends: dict[int, Mark] = {}  # End mark by file number; the last file is open.
         self._fd = -1
         self._at = 0  # Write offset in the open file.
-        self._turn = 1
+        self._generation = 1
         self._end: Mark = 0
         self._durable: Mark = 0
         self._closed = False
-        self.has_room = True  # Whether the last append succeeded.
+        self.has_space = True  # Whether the last append succeeded.
 
     @property
     def unflushed_bytes(self) -> int:
@@ -138,7 +138,7 @@ class Spool:
         """
         return (record for record in self._numbered() if record.kind != SENT)
 
-    def left(self) -> Iterator[Record]:
+    def recovered_records(self) -> Iterator[Record]:
         """Yield all records left by an earlier process, including SENT markers."""
         yield from self._numbered()
         replayed = self._directory / REPLAYED
@@ -195,13 +195,13 @@ class Spool:
             try:
                 self._append(record)
             except OSError as error:
-                if self.has_room:
+                if self.has_space:
                     log.warning("%s no longer accepts writes: %s", self._directory, error)
-                self.has_room = False
+                self.has_space = False
                 return False
             self._ends[max(self._ends)] = end
             self._waiting.popleft()
-            self.has_room = True
+            self.has_space = True
         return True
 
     def _append(self, record: Record) -> None:
@@ -214,7 +214,7 @@ class Spool:
             raise OSError("the spool is closed")
         if not self._ends or self._at >= FILE_BYTES:
             self._next()
-        head, data = encode_record(record, self._turn), record.data
+        head, data = encode_record(record, self._generation), record.data
         if len(data) < LONG_BYTES:
             done = os.pwritev(self._fd, [head, data], self._at)
         else:
@@ -258,7 +258,7 @@ class Spool:
             # Clear the magic, so that nothing is replayed.
             os.pwrite(self._fd, bytes(len(MAGIC)), 0)
             self._at = 0
-            self._turn += 1
+            self._generation += 1
 
     def close(self, *, remove: bool) -> None:
         """Close the spool, and delete its files if `remove` is true."""
@@ -298,18 +298,18 @@ class Replay:
     def __init__(self, spool: Spool, holds: Callable[[str], bool]) -> None:
         self._spool = spool
         self._end: Mark = 0
-        self._had: Mark = 0
+        self._replayed_mark: Mark = 0
         self._at: Mark = 0  # Start mark of the record being replayed.
-        for record in spool.left():
+        for record in spool.recovered_records():
             self._end += record.change_bytes
             if record.kind == SENT and holds(bytes(record.data).decode()):
-                self._had = max(self._had, self._end - record.offset)
+                self._replayed_mark = max(self._replayed_mark, self._end - record.offset)
 
     def records(self) -> Iterator[Record]:
         """Yield the changes in order. The caller must apply each before it takes the next."""
         at = 0
         for record in self._spool.records():
-            if at >= self._had:
+            if at >= self._replayed_mark:
                 self._at = at
                 yield record
             at += record.change_bytes
@@ -354,7 +354,7 @@ class SpooledDisk:
         self._disk = disk
         self._spool = spool
         # Acknowledgements deferred because the spool was full.
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._pending_tasks: set[asyncio.Task[None]] = set()
         self.read = disk.read
         self.is_hole = disk.is_hole
         self.extents = disk.extents
@@ -376,16 +376,16 @@ class SpooledDisk:
     async def write(self, offset: int, data: bytes | memoryview, *, durable: bool = False) -> None:
         """See `Disk`."""
         await self._disk.write(offset, data)
-        await self._settle(durable=durable)
+        await self._wait_until_acknowledgeable(durable=durable)
 
     async def zero(
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
         """See `Disk`."""
         await self._disk.zero(offset, length, allocate=allocate)
-        await self._settle(durable=durable)
+        await self._wait_until_acknowledgeable(durable=durable)
 
-    async def _settle(self, *, durable: bool) -> None:
+    async def _wait_until_acknowledgeable(self, *, durable: bool) -> None:
         """Wait until the accepted writes may be acknowledged.
 
         If that needs a flush, its errors propagate.
@@ -396,7 +396,7 @@ class SpooledDisk:
     def take(self, offset: int, data: bytes | memoryview, on_done: Told) -> Taken:
         """See `Disk`."""
         spool = self._spool
-        if spool.unflushed_bytes > FLUSH_BYTES or not spool.has_room:
+        if spool.unflushed_bytes > FLUSH_BYTES or not spool.has_space:
             return Taken.NO
         outcome = self._disk.take(offset, data, partial(self._acknowledge, on_done, spool.mark()))
         if outcome == Taken.YES and not spool.store():
@@ -436,8 +436,8 @@ class SpooledDisk:
                     return
 
         task = asyncio.get_running_loop().create_task(work())
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
+        self._pending_tasks.add(task)
+        task.add_done_callback(self._pending_tasks.discard)
 
     async def flush(self) -> int:
         """See `Disk`."""

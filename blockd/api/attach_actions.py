@@ -151,7 +151,7 @@ class AttachActions:
             shared = row["multiattach"] and row["status"] == "in-use"
             if not shared:
                 volumes.check_status(row, "available", "attaching", "reserved")
-            attachment = waiting[0] if waiting else await self._fresh(db, row)
+            attachment = waiting[0] if waiting else await self._create_attachment(db, row)
             await attachments.check_no_server(db, self._service, call, attachment)
             await attachments.complete(
                 db,
@@ -163,7 +163,7 @@ class AttachActions:
                 mode=mode,
             )
 
-    async def _fresh(self, db: Connection, row: Row) -> Row:
+    async def _create_attachment(self, db: Connection, row: Row) -> Row:
         attachment = attachments.new_row(self._service, row, status="attaching")
         await rows.insert(db, attachments.TABLE, attachment)
         return attachment
@@ -222,7 +222,7 @@ class AttachActions:
             if not row["multiattach"]:
                 same = same or attachment_rows
             if not same:
-                same = [await self._fresh(db, row)]
+                same = [await self._create_attachment(db, row)]
                 await attachments.expire(db, self._service, call, same[0])
             attachment = same[0]
             await attachments.check_no_server(db, self._service, call, attachment)

@@ -79,9 +79,14 @@ class Services:
                 Route("PUT", f"{top}/freeze", "volume:freeze_host", self.freeze, 200, TARGET),
                 Route("PUT", f"{top}/thaw", "volume:thaw_host", self.thaw, 200, TARGET),
                 Route(
-                    "PUT", f"{top}/failover_host", "volume:failover_host", self.fail, 202, TARGET
+                    "PUT",
+                    f"{top}/failover_host",
+                    "volume:failover_host",
+                    self.failover,
+                    202,
+                    TARGET,
                 ),
-                Route("PUT", f"{top}/failover", "volume:failover_host", self.fail, 202, TARGET),
+                Route("PUT", f"{top}/failover", "volume:failover_host", self.failover, 202, TARGET),
                 Route("PUT", f"{top}/get-log", update, self.log_levels, 200, ignored_body),
                 Route("PUT", f"{top}/set-log", update, self.set_log, 202, ignored_body),
             ]
@@ -130,7 +135,7 @@ class Services:
             body["backend_state"] = "up"
         return body
 
-    def _named(self, call: ApiRequest) -> tuple[str, str]:
+    def _parse_host_and_binary(self, call: ApiRequest) -> tuple[str, str]:
         """Return the host and binary from the request body.
 
         Raises:
@@ -162,11 +167,11 @@ class Services:
             await rows.delete(db, TABLE, TABLE.c.host == host, TABLE.c.binary == binary)
             await rows.insert(db, TABLE, row)
 
-    async def _switch(
+    async def _set_disabled(
         self, call: ApiRequest, *, disabled: bool, reason: str | None
     ) -> dict[str, Any]:
         call.allow()
-        host, binary = self._named(call)
+        host, binary = self._parse_host_and_binary(call)
         await self._set(host, binary, disabled=disabled, reason=reason)
         body = {
             "host": host,
@@ -181,18 +186,18 @@ class Services:
 
     async def enable(self, call: ApiRequest) -> dict[str, Any]:
         """Enable a service."""
-        return await self._switch(call, disabled=False, reason=None)
+        return await self._set_disabled(call, disabled=False, reason=None)
 
     async def disable(self, call: ApiRequest) -> dict[str, Any]:
         """Disable a service."""
-        return await self._switch(call, disabled=True, reason=None)
+        return await self._set_disabled(call, disabled=True, reason=None)
 
     async def disable_with_reason(self, call: ApiRequest) -> dict[str, Any]:
         """Disable a service and record the reason."""
         reason = (call.body.get("disabled_reason") or "").strip()
         if not reason:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
-        return await self._switch(call, disabled=True, reason=reason)
+        return await self._set_disabled(call, disabled=True, reason=reason)
 
     async def _freeze(self, call: ApiRequest, *, frozen: bool) -> ApiResponse:
         call.allow()
@@ -211,7 +216,7 @@ class Services:
         """Thaw the host, so that it accepts new volumes again."""
         return await self._freeze(call, frozen=False)
 
-    async def fail(self, call: ApiRequest) -> None:
+    async def failover(self, call: ApiRequest) -> None:
         """Reject a failover with 501, because every replica is already active."""
         call.allow()
         raise Fault(501, "Volumes are replicated by the object store; there is no failover.")

@@ -37,7 +37,7 @@ class Discovery:
         """Return the discovery routes, which match with or without a trailing slash."""
         return [
             Route("GET", "/", PUBLIC, self.choices, 300),
-            Route("GET", "/v3", PUBLIC, self.one),
+            Route("GET", "/v3", PUBLIC, self.show_version),
             Route("GET", "/v3/extensions", OWN, self.extensions),
             Route("GET", "/v3/{project_id}/extensions", OWN, self.extensions),
         ]
@@ -46,7 +46,7 @@ class Discovery:
         """List all API versions."""
         return {"versions": [version(call)]}
 
-    async def one(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_version(self, call: ApiRequest) -> dict[str, Any]:
         """Show API version 3."""
         return {"versions": [version(call)]}
 

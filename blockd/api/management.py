@@ -75,19 +75,19 @@ class Management:
         route_list = []
         for path, since in (("/os-volume-manage", (3, 0)), ("/manageable_volumes", (3, 8))):
             route_list += [
-                Route("POST", path, manage, self.take_volume, 202, VOLUME, since=since),
+                Route("POST", path, manage, self.manage_volume, 202, VOLUME, since=since),
                 Route("GET", path, list_rule, self.volumes, since=since),
                 Route("GET", f"{path}/detail", list_rule, self.volumes_detail, since=since),
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
             route_list += [
-                Route("POST", path, pin, self.take_snapshot, 202, SNAPSHOT, since=since),
+                Route("POST", path, pin, self.manage_snapshot, 202, SNAPSHOT, since=since),
                 Route("GET", path, look_pins, self.snapshots, since=since),
                 Route("GET", f"{path}/detail", look_pins, self.snapshots_detail, since=since),
             ]
         return with_project_variants(route_list)
 
-    async def take_volume(self, call: ApiRequest) -> dict[str, Any]:
+    async def manage_volume(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged volume in the volume library under management."""
         call.allow(of={"project_id": caller_project_id(call)})
         body = {**call.part("volume")}
@@ -98,7 +98,7 @@ class Management:
         # As in Cinder, the response reports the transitional status `creating`.
         return {"volume": format_detail(call, {**row, "status": "creating"}, context)}
 
-    async def take_snapshot(self, call: ApiRequest) -> dict[str, Any]:
+    async def manage_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Bring an unmanaged snapshot in the volume library under management."""
         call.allow(of={"project_id": caller_project_id(call)})
         body = call.part("snapshot")

@@ -29,7 +29,7 @@ class Kind(NamedTuple):
     """A resource type that has metadata, with its table and policy rule names."""
 
     plural: str
-    what: str
+    display_name: str
     table: sa.Table
     get: str
     create: str
@@ -82,7 +82,9 @@ class Metadata:
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         owner_id = call.variables["owner_id"]
-        return await get_authorized_row(db, call, self._kind.table, owner_id, self._kind.what)
+        return await get_authorized_row(
+            db, call, self._kind.table, owner_id, self._kind.display_name
+        )
 
     async def _write(self, db: Connection, row: Row, new: dict[str, str]) -> None:
         metadata(new, "metadata")

@@ -166,11 +166,11 @@ class QosSpecs:
             row = await self._get(db, call)
             if not force and await self._types(db, row["id"]):
                 raise bad_request(f"QoS Specs {row['id']} is still associated with entities.")
-            await self._free(db, row["id"])
+            await self._disassociate_types(db, row["id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
         return ApiResponse(None, 202)
 
-    async def _free(self, db: Connection, qos_id: str) -> None:
+    async def _disassociate_types(self, db: Connection, qos_id: str) -> None:
         await rows.update_where(db, TYPES, {"qos_id": None}, TYPES.c.qos_id == qos_id)
 
     async def associations(self, call: ApiRequest) -> dict[str, Any]:
@@ -218,5 +218,5 @@ class QosSpecs:
         """Disassociate the QoS specs from all volume types."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await self._free(db, row["id"])
+            await self._disassociate_types(db, row["id"])
         return ApiResponse(None, 202)

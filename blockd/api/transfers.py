@@ -210,12 +210,12 @@ class Transfers:
             if not hmac.compare_digest(digest(row["salt"], key), row["key_digest"]):
                 raise bad_request(f"Attempt to transfer {row['id']} with invalid auth key.")
             volume = await volumes.get(db, row["volume_id"])
-            await self._hand_over(db, call, volume, row)
+            await self._change_owner(db, call, volume, row)
             changes = {"accepted": True, "destination_project_id": project_id}
             await rows.update(db, TABLE, row["id"], changes)
         return {"transfer": format_summary(call, row, self._path)}
 
-    async def _hand_over(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
+    async def _change_owner(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
         project_id, user_id = caller_project_id(call), call.identity.user_id
         pins = await volumes.get_snapshots(db, volume["id"])
         check_not_in_group_snapshot(pins)

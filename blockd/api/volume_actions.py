@@ -76,7 +76,7 @@ class VolumeActions:
     def routes(self) -> list[Route]:
         """Return the single route, which dispatches on the action named in the body."""
         all_actions = [
-            *self._own(),
+            *self._core_actions(),
             *AttachActions(self._service).actions(),
             *ImageMetadata(self._service).actions(),
         ]
@@ -84,7 +84,7 @@ class VolumeActions:
             [Actions("POST", "/volumes/{volume_id}/action", all_actions).route]
         )
 
-    def _own(self) -> list[Action]:
+    def _core_actions(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
         revert = single_key_body("snapshot_id", text(1, 255))
         bootable, readonly = single_key_body("bootable", flag), single_key_body("readonly", flag)

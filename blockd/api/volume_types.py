@@ -99,7 +99,13 @@ class VolumeTypes:
                 202,
                 PROJECT,
             ),
-            Action("removeProjectAccess", f"{access}:removeProjectAccess", self.take, 202, PROJECT),
+            Action(
+                "removeProjectAccess",
+                f"{access}:removeProjectAccess",
+                self.remove_project_access,
+                202,
+                PROJECT,
+            ),
         ]
         return with_project_variants(
             [
@@ -266,7 +272,7 @@ class VolumeTypes:
                 raise conflict("The project has access to the volume type already.")
             await rows.insert(db, ACCESS, {"type_id": row["id"], "project_id": project_id})
 
-    async def take(self, call: ApiRequest) -> None:
+    async def remove_project_access(self, call: ApiRequest) -> None:
         """Revoke a project's access to a private volume type."""
         project_id = call.body["removeProjectAccess"]["project"]
         async with self._database.write() as db:

@@ -84,8 +84,8 @@ class Export:
     secret: bytes = b""
     _throttle: Throttle | None = None
     _holds: int = 0
-    _let: asyncio.Event = field(default_factory=asyncio.Event)
-    _over: asyncio.Event = field(default_factory=asyncio.Event)
+    _writes_released: asyncio.Event = field(default_factory=asyncio.Event)
+    _ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     def limit(self, limits: Limits) -> None:
         """Set the rate limits for subsequent requests."""
@@ -95,18 +95,18 @@ class Export:
     def hold(self) -> None:
         """Block new writes until a matching call to `release`."""
         self._holds += 1
-        self._let.clear()
+        self._writes_released.clear()
 
     def release(self) -> None:
         """Release one hold. Writes resume when no holds remain."""
         self._holds -= 1
         if self._holds == 0:
-            self._let.set()
+            self._writes_released.set()
 
     def end(self) -> None:
         """Wake all waiting requests after the export's clients have been disconnected."""
-        self._over.set()
-        self._let.set()
+        self._ended.set()
+        self._writes_released.set()
 
     @property
     def free(self) -> bool:
@@ -115,14 +115,14 @@ class Export:
 
     async def admit(self, *, writing: bool, byte_count: int) -> None:
         """Wait until a request may run, or raise Unavailable if the export ends first."""
-        while writing and self._holds and not self._over.is_set():
-            await self._let.wait()
+        while writing and self._holds and not self._ended.is_set():
+            await self._writes_released.wait()
         if self._throttle is not None:
             now_s = asyncio.get_running_loop().time()
             wait_s = self._throttle.delay_s(writing=writing, byte_count=byte_count, now_s=now_s)
             if wait_s > 0:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
-                        await self._over.wait()
-        if self._over.is_set():
+                        await self._ended.wait()
+        if self._ended.is_set():
             raise Unavailable("Ended", f"{self.name} is no longer exported")

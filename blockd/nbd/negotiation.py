@@ -3,9 +3,9 @@
 `Negotiation.feed` consumes bytes, returns the reply bytes and finally sets the negotiated
 parameters.
 
-A client is disconnected (`ProtocolViolation`) if it violates the protocol, sends more than MAX_OPTIONS options
-or announces an oversized option. If TLS is required, the server reveals nothing else before TLS
-starts, not even the export names.
+A client is disconnected (`ProtocolViolation`) if it violates the protocol, sends more than
+MAX_OPTIONS options or announces an oversized option. If TLS is required, the server reveals nothing
+else before TLS starts, not even the export names.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Negotiation:
         self, find: Find, listed: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
     ) -> None:
         self._find = find
-        self._listed = listed
+        self._list_exports = listed
         self._tls = tls
         self._secured = secured or not tls
         self._buffer = bytearray()
@@ -107,7 +107,7 @@ class Negotiation:
         if self._flags is None:
             if len(self._buffer) < 4:
                 return b""
-            self._flags = int.from_bytes(self._take(4), "big")
+            self._flags = int.from_bytes(self._consume(4), "big")
             if self._flags & ~wire.HANDSHAKE_FLAGS:
                 raise ProtocolViolation("the client set unknown flags")
             if not self._flags & wire.CLIENT_FIXED_NEWSTYLE:
@@ -116,14 +116,14 @@ class Negotiation:
             option = self._next()
             if option is None:
                 break
-            reply += self._answer(*option)
+            reply += self._reply_to_option(*option)
         return bytes(reply)
 
     def rest(self) -> bytes:
         """Return the buffered bytes that follow the handshake."""
-        return self._take(len(self._buffer))
+        return self._consume(len(self._buffer))
 
-    def _take(self, count: int) -> bytes:
+    def _consume(self, count: int) -> bytes:
         data = bytes(self._buffer[:count])
         del self._buffer[:count]
         return data
@@ -141,10 +141,10 @@ class Negotiation:
         self._options += 1
         if self._options > MAX_OPTIONS:
             raise ProtocolViolation("too many options")
-        self._take(wire.OPTION.size)
-        return option, self._take(length)
+        self._consume(wire.OPTION.size)
+        return option, self._consume(length)
 
-    def _answer(self, option: int, data: bytes) -> bytes:
+    def _reply_to_option(self, option: int, data: bytes) -> bytes:
         if not self._secured and option not in {Option.STARTTLS, Option.ABORT}:
             if option == Option.EXPORT_NAME:
                 raise ProtocolViolation("TLS is required")
@@ -210,7 +210,7 @@ class Negotiation:
     def _list(self, data: bytes) -> bytes:
         Fields(data).end()
         rows = bytearray()
-        for offer in self._listed():
+        for offer in self._list_exports():
             name = offer.name.encode()
             payload = struct.pack(">I", len(name)) + name + offer.description.encode()
             rows += wire.option_reply(Option.LIST, Reply.SERVER, payload)

@@ -53,11 +53,11 @@ class PskClient:
         if sys.version_info >= (3, 13):
             self.context.set_psk_client_callback(lambda _: (identity, key))
             return
-        self._keep = _CLIENT_CALLBACK(self._answer)
+        self._callback = _CLIENT_CALLBACK(self._provide_key)
         address = ctypes.c_void_p.from_address(id(self.context) + object.__basicsize__)
-        _library().SSL_CTX_set_psk_client_callback(address, self._keep)
+        _library().SSL_CTX_set_psk_client_callback(address, self._callback)
 
-    def _answer(
+    def _provide_key(
         self,
         connection: int,
         hint: bytes | None,
@@ -83,10 +83,10 @@ class Psk:
 
     def __init__(self, key_of: Callable[[str], bytes]) -> None:
         self._key_of = key_of
-        self._keep: object = None  # Keeps the callback alive while OpenSSL may call it.
+        self._callback: object = None  # Keeps the callback alive while OpenSSL may call it.
         self.identity = ""
 
-    def look(self, identity: str) -> bytes:
+    def find_key(self, identity: str) -> bytes:
         """Return the key for the identity that a client claims, or empty bytes if none."""
         key = self._key_of(identity) if len(identity) <= IDENTITY_BYTES_MAX else b""
         self.identity = identity if key else ""
@@ -98,18 +98,18 @@ class Psk:
         address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
         library.SSL_CTX_set_ciphersuites(address, SUITES)
         if sys.version_info >= (3, 13):
-            context.set_psk_server_callback(lambda name: self.look(name or ""))
+            context.set_psk_server_callback(lambda name: self.find_key(name or ""))
             return
-        self._keep = _CALLBACK(self._answer)
-        library.SSL_CTX_set_psk_server_callback(address, self._keep)
+        self._callback = _CALLBACK(self._provide_key)
+        library.SSL_CTX_set_psk_server_callback(address, self._callback)
 
-    def _answer(
+    def _provide_key(
         self, connection: int, identity: bytes | None, room: ctypes.Array[ctypes.c_ubyte], size: int
     ) -> int:
         del connection
         key = b""
         with contextlib.suppress(UnicodeDecodeError):
-            key = self.look((identity or b"").decode())
+            key = self.find_key((identity or b"").decode())
         if not key or len(key) > size:
             return 0
         ctypes.memmove(room, key, len(key))

@@ -86,7 +86,7 @@ class NbdServer:
         self._listeners: dict[str, asyncio.Server] = {}
         self._network: list[asyncio.Server] = []
         self._sessions: dict[str, set[Transmission]] = {}
-        self._left: dict[str, asyncio.Event] = {}
+        self._all_disconnected: dict[str, asyncio.Event] = {}
         self.waiting: Admission[Handshake] = Admission(WAITING_MAX)
 
     def export(self, name: str) -> Export | None:
@@ -131,13 +131,13 @@ class NbdServer:
             remove_socket(self.socket(name))
         sessions = self._sessions.get(name, set())
         if sessions:
-            left = self._left[name] = asyncio.Event()
+            left = self._all_disconnected[name] = asyncio.Event()
             for session in list(sessions):
                 session.abort()
             if export is not None:
                 export.end()
             await left.wait()
-            del self._left[name]
+            del self._all_disconnected[name]
         self._sessions.pop(name, None)
 
     async def listen(self, host: str, port: int, tls: Tls) -> int:
@@ -169,17 +169,17 @@ class NbdServer:
         session = Transmission(
             export,
             agreed,
-            lambda: self._gone(agreed.name, session),
+            lambda: self._on_session_closed(agreed.name, session),
             outlives=not handshake.local,
         )
         sessions.add(session)
         return session
 
-    def _gone(self, name: str, session: Transmission) -> None:
+    def _on_session_closed(self, name: str, session: Transmission) -> None:
         sessions = self._sessions.get(name, set())
         sessions.discard(session)
-        if not sessions and name in self._left:
-            self._left[name].set()
+        if not sessions and name in self._all_disconnected:
+            self._all_disconnected[name].set()
 
     def clients(self, name: str) -> int:
         """Return the number of connections to an export."""
@@ -204,7 +204,7 @@ class Handshake(asyncio.Protocol):
         self._only = only
         self._tls = tls
         self._psk = Psk(server.key_of)
-        self._negotiation = Negotiation(self._find, self._listed, tls=tls is not None)
+        self._negotiation = Negotiation(self._find, self._list_exports, tls=tls is not None)
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._upgrade: asyncio.Task[None] | None = None
@@ -325,6 +325,6 @@ class Handshake(asyncio.Protocol):
         export = self._server.export(name)
         return None if export is None or name not in allowed else offer_of(export)
 
-    def _listed(self) -> list[Offer]:
+    def _list_exports(self) -> list[Offer]:
         allowed_exports = [self._server.export(name) for name in self._allowed()]
         return [offer_of(export) for export in allowed_exports if export is not None]

@@ -76,7 +76,7 @@ class Transmission(asyncio.BufferedProtocol):
         self._extended = agreed.extended
         self._contexts = agreed.contexts
         self._replies = Replies(structured=agreed.structured, extended=agreed.extended)
-        self._gone = gone
+        self._on_closed = gone
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray(BUFFER_BYTES)
         self._start = self._end = 0
@@ -87,9 +87,9 @@ class Transmission(asyncio.BufferedProtocol):
         # Tasks, and markers for requests that have no task.
         self._running: set[object] = set()
         self._bytes = 0
-        self._clogged = False  # True while the client is not reading its replies.
-        self._held = False  # True while reading is paused for backpressure.
-        self._leaving = False
+        self._writing_paused = False  # True while the client is not reading its replies.
+        self._reading_paused = False  # True while reading is paused for backpressure.
+        self._closing = False
 
     # -- Transport callbacks ----------------------------------------------------------------------
 
@@ -112,22 +112,22 @@ class Transmission(asyncio.BufferedProtocol):
         del exc
         self._transport = None
         if not self._running:
-            self._gone()
+            self._on_closed()
 
     def eof_received(self) -> bool:
         """Reply to in-flight requests before closing. A TLS connection cannot stay half-open."""
-        self._leave()
+        self._close_when_idle()
         return self._transport is not None and self._transport.get_extra_info("ssl_object") is None
 
     def pause_writing(self) -> None:
         """Stop reading, because the client consumes replies too slowly."""
-        self._clogged = True
-        self._hold()
+        self._writing_paused = True
+        self._pause_reading()
 
     def resume_writing(self) -> None:
         """Resume reading once the client has consumed its replies."""
-        self._clogged = False
-        self._go_on()
+        self._writing_paused = False
+        self._resume_reading()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer that receives the next bytes."""
@@ -159,24 +159,29 @@ class Transmission(asyncio.BufferedProtocol):
 
     def abort(self) -> None:
         """Abort the connection."""
-        self._leaving = True
+        self._closing = True
         if self._transport is not None:
             self._transport.abort()
 
-    def _leave(self) -> None:
-        self._leaving = True
+    def _close_when_idle(self) -> None:
+        self._closing = True
         if not self._running and self._transport is not None:
             self._transport.close()
 
-    def _hold(self) -> None:
-        if not self._held and self._transport is not None:
-            self._held = True
+    def _pause_reading(self) -> None:
+        if not self._reading_paused and self._transport is not None:
+            self._reading_paused = True
             self._transport.pause_reading()
 
-    def _go_on(self) -> None:
-        if not self._held or self._clogged or self._full() or self._transport is None:
+    def _resume_reading(self) -> None:
+        if (
+            not self._reading_paused
+            or self._writing_paused
+            or self._full()
+            or self._transport is None
+        ):
             return
-        self._held = False
+        self._reading_paused = False
         self._transport.resume_reading()
         self._parse_or_abort()
 
@@ -186,10 +191,10 @@ class Transmission(asyncio.BufferedProtocol):
     # -- Requests ---------------------------------------------------------------------------------
 
     def _parse(self) -> None:
-        while self._request is None and not self._leaving:
+        while self._request is None and not self._closing:
             if self._full():
-                self._hold()
-            if self._held:
+                self._pause_reading()
+            if self._reading_paused:
                 return
             if self._end - self._start < self._header_bytes:
                 break
@@ -232,18 +237,18 @@ class Transmission(asyncio.BufferedProtocol):
 
     def _start_request(self, request: Request, payload: bytes | bytearray) -> None:
         if request.command == Command.DISC:
-            self._leave()
+            self._close_when_idle()
             return
-        if request.command == Command.FLUSH and self._flushed(request):
+        if request.command == Command.FLUSH and self._try_fast_flush(request):
             return
-        self._bytes += max(len(payload), self._answer_bytes(request))
-        if request.command == Command.WRITE and self._take(request, payload):
+        self._bytes += max(len(payload), self._reply_bytes(request))
+        if request.command == Command.WRITE and self._try_fast_write(request, payload):
             return
         task = asyncio.get_running_loop().create_task(self._run(request, payload))
         self._running.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_request_done)
 
-    def _take(self, request: Request, payload: bytes | bytearray) -> bool:
+    def _try_fast_write(self, request: Request, payload: bytes | bytearray) -> bool:
         """Try to complete a write without a task, and return True if it was accepted.
 
         A small write usually does not need to wait. Any other case is left to `_run`, which reports
@@ -253,7 +258,7 @@ class Transmission(asyncio.BufferedProtocol):
         if durable or not self._export.free or self._validation_error(request) is not None:
             return False
         mark = object()
-        on_done = partial(self._taken, request, len(payload), mark)
+        on_done = partial(self._reply_to_fast_write, request, len(payload), mark)
         try:
             outcome = self._export.disk.take(request.offset, memoryview(payload), on_done)
         except RingstackError:
@@ -270,7 +275,13 @@ class Transmission(asyncio.BufferedProtocol):
         """Return True if a write must survive a machine crash before it is acknowledged."""
         return self._outlives or bool(request.flags & FUA)
 
-    def _taken(self, request: Request, byte_count: int, mark: object, durable: bool) -> None:  # noqa: FBT001
+    def _reply_to_fast_write(
+        self,
+        request: Request,
+        byte_count: int,
+        mark: object,
+        durable: bool,  # noqa: FBT001
+    ) -> None:
         """Reply to a fast-path write.
 
         The write fails if the attachment ended before the write became durable.
@@ -284,9 +295,9 @@ class Transmission(asyncio.BufferedProtocol):
                 reply = self._replies.error(request, number_of(failure), failure.message)
         if self._transport is not None:
             self._transport.write(reply)
-        self._ended(mark)
+        self._on_request_done(mark)
 
-    def _flushed(self, request: Request) -> bool:
+    def _try_fast_flush(self, request: Request) -> bool:
         """Reply to a flush immediately if nothing is pending, and return True if so."""
         if not self._export.free or self._validation_error(request) is not None:
             return False
@@ -300,16 +311,16 @@ class Transmission(asyncio.BufferedProtocol):
         return True
 
     @staticmethod
-    def _answer_bytes(request: Request) -> int:
+    def _reply_bytes(request: Request) -> int:
         return min(request.length, wire.PAYLOAD_BYTES_MAX) if request.command == Command.READ else 0
 
-    def _ended(self, task_or_marker: object) -> None:
+    def _on_request_done(self, task_or_marker: object) -> None:
         self._running.discard(task_or_marker)
-        if not self._running and self._leaving and self._transport is not None:
+        if not self._running and self._closing and self._transport is not None:
             self._transport.close()
         if not self._running and self._transport is None:
-            self._gone()
-        self._go_on()
+            self._on_closed()
+        self._resume_reading()
 
     async def _run(self, request: Request, payload: bytes | bytearray) -> None:
         """Run one request and send its success or error reply."""
@@ -319,7 +330,7 @@ class Transmission(asyncio.BufferedProtocol):
                 await self._export.admit(
                     writing=request.command in WRITING, byte_count=self._cost(request)
                 )
-                reply_parts = await self._do(request, payload)
+                reply_parts = await self._execute(request, payload)
             else:
                 reply_parts = [self._replies.error(request, *error)]
         except RingstackError as failure:
@@ -327,7 +338,7 @@ class Transmission(asyncio.BufferedProtocol):
         except MemoryError:
             reply_parts = [self._replies.error(request, Error.ENOMEM)]
         finally:
-            self._bytes -= max(len(payload), self._answer_bytes(request))
+            self._bytes -= max(len(payload), self._reply_bytes(request))
         if self._transport is not None:
             for part in reply_parts:
                 self._transport.write(part)
@@ -366,7 +377,7 @@ class Transmission(asyncio.BufferedProtocol):
             return Error.EINVAL, "no metadata context was negotiated"
         return None
 
-    async def _do(
+    async def _execute(
         self, request: Request, payload: bytes | bytearray
     ) -> Sequence[bytes | memoryview]:
         disk, replies = self._export.disk, self._replies

@@ -262,7 +262,7 @@ class Fields:
 
     def number(self, size: int) -> int:
         """Read an unsigned integer of `size` bytes."""
-        return int.from_bytes(self._take(size), "big")
+        return int.from_bytes(self._consume(size), "big")
 
     def text(self) -> str:
         """Read a string with a 32-bit length prefix.
@@ -274,7 +274,7 @@ class Fields:
         if length > NAME_BYTES_MAX:
             raise Corrupt("NameTooLong", "a name is longer than 4096 bytes")
         try:
-            return self._take(length).decode()
+            return self._consume(length).decode()
         except UnicodeDecodeError:
             raise Corrupt("BadName", "a name is not UTF-8") from None
 
@@ -283,7 +283,7 @@ class Fields:
         if self._at != len(self._data):
             raise Corrupt("TooLong", "an option has trailing bytes")
 
-    def _take(self, size: int) -> bytes:
+    def _consume(self, size: int) -> bytes:
         part = self._data[self._at : self._at + size]
         if len(part) != size:
             raise Corrupt("TooShort", "an option is truncated")

@@ -75,7 +75,7 @@ async def open_export(
             for attachment_row in await rows.fetch_all(db, statement)
             if attachment_row["connection"]
         ]
-    near, api_node = service.nodes.near(host), service.nodes.near("")
+    near, api_node = service.nodes.node_for_host(host), service.nodes.node_for_host("")
     others = [
         node_of(attachment_row) or api_node
         for attachment_row in connected_rows
@@ -118,7 +118,7 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     via = _connection_field(row, "via")
     if via:
         await _close_at(service, via, row["id"])
-    node = node_of(row) if row["connection"] else service.nodes.near(host)
+    node = node_of(row) if row["connection"] else service.nodes.node_for_host(host)
     reason = await _close_at(service, node, row["id"])
     if not reason:
         return

@@ -56,7 +56,7 @@ class LinkedApi:
             raise Unavailable("Compute", f"the Compute API returned {reply.status} for {path}")
         return reply
 
-    async def wanted(self, last_version: str, wait_s: float) -> DesiredHostState:
+    async def poll_desired_state(self, last_version: str, wait_s: float) -> DesiredHostState:
         """Long-poll for this host's desired state, or raise Unavailable."""
         query = f"?seen={quote(last_version, safe='')}&wait_s={wait_s:g}"
         reply = await self._call("GET", self._path + query, wait_s=wait_s)

@@ -33,25 +33,27 @@ class ConsoleConnections:
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._lines: dict[str, _Connection] = {}
+        self._connections: dict[str, _Connection] = {}
 
     async def open(self, connection: socket.socket) -> str:
         """Register a console connection and return its name."""
         name = self._env.random_bytes(NAME_BYTES).hex()
-        self._keep(name, *await asyncio.open_connection(sock=connection))
+        self._register(name, *await asyncio.open_connection(sock=connection))
         return name
 
-    def _keep(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _register(
+        self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         closing = asyncio.get_running_loop().call_later(IDLE_S, self.close, name)
-        self._lines[name] = _Connection(reader, writer, closing)
+        self._connections[name] = _Connection(reader, writer, closing)
 
-    def _line(self, name: str) -> _Connection:
+    def _get_connection(self, name: str) -> _Connection:
         """Return an open console and restart its idle timer, or raise NotFound."""
-        line = self._lines.get(name)
+        line = self._connections.get(name)
         if line is None:
             raise NotFound("NoLine", "the console is no longer open")
         line.closing.cancel()
-        self._keep(name, line.reader, line.writer)
+        self._register(name, line.reader, line.writer)
         return line
 
     async def read(self, name: str) -> bytes:
@@ -60,7 +62,7 @@ class ConsoleConnections:
         Raises:
             NotFound: The console is closed.
         """
-        line = self._line(name)
+        line = self._get_connection(name)
         try:
             async with asyncio.timeout(WAIT_S):
                 data = await line.reader.read(READ_BYTES)
@@ -75,14 +77,14 @@ class ConsoleConnections:
 
     async def write(self, name: str, data: bytes) -> None:
         """Send input to a console, or raise NotFound if it is closed."""
-        line = self._line(name)
+        line = self._get_connection(name)
         with contextlib.suppress(OSError):  # The next read reports the closed connection.
             line.writer.write(data)
             await line.writer.drain()
 
     def close(self, name: str) -> None:
         """Close a console. This is idempotent."""
-        line = self._lines.pop(name, None)
+        line = self._connections.pop(name, None)
         if line is not None:
             line.closing.cancel()
             line.writer.close()

@@ -3,7 +3,7 @@
 Operations complete immediately, and definitions that libvirt would reject are rejected.
 
 `verbs` counts the operations, and `refused` lists the rejected ones. A test can make an operation
-fail (`failing`) or make a guest ignore the power button (`deaf`).
+fail (`failing`) or make a guest ignore the power button (`ignores_shutdown`).
 """
 
 from __future__ import annotations
@@ -109,18 +109,18 @@ class FakeHypervisor:
         self.machines: dict[str, Machine] = {}
         # Errors to raise, keyed by operation name.
         self.failing: dict[str, Unavailable | Refused] = {}
-        self.deaf: set[str] = set()
+        self.ignores_shutdown: set[str] = set()
         self.refused: list[str] = []
         self.verbs: Counter[str] = Counter()
 
     def _machine(self, verb: str, server_id: str) -> Machine:
-        self._note(verb)
+        self._record_call(verb)
         machine = self.machines.get(server_id)
         if machine is None:
             raise NotFound("NoMachine", f"there is no guest for server {server_id}")
         return machine
 
-    def _note(self, verb: str) -> None:
+    def _record_call(self, verb: str) -> None:
         if verb in self.failing:
             raise self.failing[verb]
         self.verbs[verb] += 1
@@ -144,7 +144,7 @@ class FakeHypervisor:
 
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition."""
-        self._note("define")
+        self._record_call("define")
         machine = self.machines.get(domain.server_id) or Machine(domain)
         self._define(machine, domain)
         self.machines[domain.server_id] = machine
@@ -167,9 +167,9 @@ class FakeHypervisor:
             machine.log += LOG.format(name=machine.domain.name)
 
     async def shutdown(self, server_id: str) -> None:
-        """Press the power button, which stops the guest unless it is in `deaf`."""
+        """Press the power button, which stops the guest unless it is in `ignores_shutdown`."""
         machine = self._machine("shutdown", server_id)
-        if machine.power == RUNNING and server_id not in self.deaf:
+        if machine.power == RUNNING and server_id not in self.ignores_shutdown:
             machine.power = STOPPED
             machine.define(machine.domain)
 
@@ -211,7 +211,7 @@ class FakeHypervisor:
 
     async def destroy(self, server_id: str) -> None:
         """Delete the guest."""
-        self._note("destroy")
+        self._record_call("destroy")
         self.machines.pop(server_id, None)
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
@@ -332,7 +332,7 @@ class FakeHypervisor:
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
         """Return synthetic statistics, with CPU use set by `load` and light I/O."""
-        self._note("statistics")
+        self._record_call("statistics")
         return {name: self._statistics(machine) for name, machine in self.machines.items()}
 
     def _statistics(self, machine: Machine) -> dict[str, Any]:

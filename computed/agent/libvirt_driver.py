@@ -81,12 +81,12 @@ class LibvirtHypervisor:
     def __init__(self, env: Env, uri: str, around: HostSettings, capacity: Capacity) -> None:
         self._env = env
         self._uri = uri
-        self._around = around
+        self._host_settings = around
         self._capacity = capacity
         self._threads = ThreadPoolExecutor(THREADS, "libvirt")
-        self._lasting = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
-        self._looking = ThreadPoolExecutor(1, "look")
-        self._measuring = ThreadPoolExecutor(1, "measure")
+        self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
+        self._observe_pool = ThreadPoolExecutor(1, "look")
+        self._statistics_pool = ThreadPoolExecutor(1, "measure")
         self._libvirt: ModuleType = libvirt_loader.load()
         self._libvirt.registerErrorHandler(
             lambda _context, _error: None, None
@@ -104,11 +104,11 @@ class LibvirtHypervisor:
             try:
                 return work()
             except self._libvirt.libvirtError as error:
-                raise self._translated(error) from None
+                raise self._translate_error(error) from None
 
         return await asyncio.get_running_loop().run_in_executor(threads or self._threads, guarded)
 
-    def _translated(self, error: Any) -> RingstackError:
+    def _translate_error(self, error: Any) -> RingstackError:
         code, message = error.get_error_code(), str(error.get_error_message())
         libvirt = self._libvirt
         if code == libvirt.VIR_ERR_NO_DOMAIN:
@@ -127,7 +127,12 @@ class LibvirtHypervisor:
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
-        for threads in (self._threads, self._lasting, self._looking, self._measuring):
+        for threads in (
+            self._threads,
+            self._slow_call_pool,
+            self._observe_pool,
+            self._statistics_pool,
+        ):
             threads.shutdown(wait=True)
         if self._connection is not None:
             with contextlib.suppress(self._libvirt.libvirtError):
@@ -137,7 +142,7 @@ class LibvirtHypervisor:
 
     async def capacity(self) -> Capacity:
         """Return the host's capacity, including the hypervisor version."""
-        version = await self._run(lambda: self._open().getVersion(), self._looking)
+        version = await self._run(lambda: self._open().getVersion(), self._observe_pool)
         return Capacity(
             **{
                 **{name: getattr(self._capacity, name) for name in Capacity.__struct_fields__},
@@ -161,7 +166,7 @@ class LibvirtHypervisor:
                     observed[guest.server_id] = guest
             return observed
 
-        return await self._run(observe_domains, self._looking)
+        return await self._run(observe_domains, self._observe_pool)
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
         """Return the libvirt statistics of all guests, keyed by server ID."""
@@ -180,7 +185,7 @@ class LibvirtHypervisor:
             records = self._open().getAllDomainStats(stat_groups, nobody_waits)
             return {domain.UUIDString(): stats for domain, stats in records}
 
-        return await self._run(measure, self._measuring)
+        return await self._run(measure, self._statistics_pool)
 
     def _observed(self, domain: Any) -> Observed:
         server_id = domain.UUIDString()
@@ -222,16 +227,16 @@ class LibvirtHypervisor:
 
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition and config drive."""
-        directory = self._around.directory
+        directory = self._host_settings.directory
         if domain.config_drive:
             path = config_drive_path(directory, domain.server_id)
             copies = domain.config_drive_copies.items()
             files = domain.config_drive | {copy: domain.config_drive[name] for copy, name in copies}
             await self._run(lambda: write_config_drive(Path(path), files))
-        xml = domain_xml(domain, self._around)
+        xml = domain_xml(domain, self._host_settings)
 
         def work() -> None:
-            if domain.firmware == UEFI and not Path(self._around.uefi.code).exists():
+            if domain.firmware == UEFI and not Path(self._host_settings.uefi.code).exists():
                 text = (
                     "this host has no UEFI firmware for guests: run `make setup` to install "
                     "it (Debian's ovmf)"
@@ -260,7 +265,7 @@ class LibvirtHypervisor:
             if self._power(domain) == RUNNING:
                 domain.shutdown()
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off and discard any saved memory."""
@@ -320,7 +325,7 @@ class LibvirtHypervisor:
             if domain.isActive():
                 domain.managedSave()
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def destroy(self, server_id: str) -> None:
         """Power the guest off, undefine it and delete its files."""
@@ -333,7 +338,7 @@ class LibvirtHypervisor:
     def _files(self, server_id: str) -> list[str]:
         """Return the paths of a guest's files on the host, with the serial log first."""
         places = serial_log, config_drive_path, serial_socket, console_socket, variables_path
-        return [path_of(self._around.directory, server_id) for path_of in places]
+        return [path_of(self._host_settings.directory, server_id) for path_of in places]
 
     def _destroy(self, server_id: str) -> None:
         libvirt, domain = self._libvirt, self._domain(server_id)
@@ -442,7 +447,7 @@ class LibvirtHypervisor:
 
     async def console_log(self, server_id: str) -> bytes:
         """Return the last `LOG_BYTES` bytes of the guest's serial console log."""
-        path = serial_log(self._around.directory, server_id)
+        path = serial_log(self._host_settings.directory, server_id)
 
         def read() -> bytes:
             self._domain(server_id)
@@ -453,7 +458,7 @@ class LibvirtHypervisor:
     async def console(self, server_id: str, kind: str) -> socket.socket:
         """Connect to the guest's VNC server or serial console."""
         path = (serial_socket if kind == SERIAL else console_socket)(
-            self._around.directory, server_id
+            self._host_settings.directory, server_id
         )
 
         def work() -> socket.socket:
@@ -483,7 +488,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(AGENT_S)
             domain.setUserPassword(user, password, 0)
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's file systems and return their number."""
@@ -493,7 +498,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(FREEZE_TIMEOUT_S)
             return int(domain.fsFreeze())
 
-        return await self._run(work, self._lasting)
+        return await self._run(work, self._slow_call_pool)
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's file systems and return how many were frozen."""
@@ -505,7 +510,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
             return int(domain.fsThaw())
 
-        return await self._run(work, self._lasting)
+        return await self._run(work, self._slow_call_pool)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
@@ -520,10 +525,12 @@ class LibvirtHypervisor:
             return {
                 "state": power if power in {RUNNING, PAUSED, CRASHED} else "shutdown",
                 "driver": "libvirt",
-                "hypervisor": self._around.kind,
+                "hypervisor": self._host_settings.kind,
                 "hypervisor_os": "linux",
                 "uptime": self._uptime_s(server_id) if active else 0,
-                "config_drive": Path(config_drive_path(self._around.directory, server_id)).exists(),
+                "config_drive": Path(
+                    config_drive_path(self._host_settings.directory, server_id)
+                ).exists(),
                 "num_cpus": count,
                 "num_nics": len(devices.interfaces),
                 "num_disks": len(devices.disks),

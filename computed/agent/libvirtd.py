@@ -7,7 +7,7 @@ Guests outlive libvirtd, and libvirtd outlives the compute agent. Each reconnect
 Only the owner can open its Unix socket.
 
 A virtlogd receives all output that a guest can make QEMU write: the serial console and QEMU's own
-messages. It keeps the last few MiB of each log, even while the agent is down. `store` restarts
+messages. It keeps the last few MiB of each log, even while the agent is down. `supervise` restarts
 either daemon if it dies.
 """
 
@@ -203,7 +203,7 @@ class Libvirtd:
         reason = output_lines[-1] if output_lines else f"see {self._directory}/libvirtd.log"
         raise Unavailable("NoLibvirt", f"{program} failed to start: {reason}")
 
-    async def store(self, host_uuid: str) -> None:
+    async def supervise(self, host_uuid: str) -> None:
         """Restart dead daemons and limit the size of libvirtd's logs, until cancelled."""
         while True:
             await asyncio.sleep(SUPERVISE_EVERY_S)

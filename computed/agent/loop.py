@@ -3,7 +3,7 @@
 The steps for one server run sequentially, and different servers run concurrently. A failed step is
 retried with backoff, and its error is included in every report until it succeeds.
 
-The only durable state is the record of completed orders, because an order must not run twice.
+The only durable state is the record of completed commands, because a command must not run twice.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ BOOT_S = 10.0  # How long a booting guest keeps an emulated CPU busy.
 class Api(Protocol):
     """The Compute API operations that the agent uses."""
 
-    async def wanted(self, last_version: str, wait_s: float) -> DesiredHostState:
+    async def poll_desired_state(self, last_version: str, wait_s: float) -> DesiredHostState:
         """Return this host's desired state once its version changes, or after `wait_s`.
 
         Raises:
@@ -62,8 +62,8 @@ class Api(Protocol):
         ...
 
 
-class Orders:
-    """Durable record of the last completed order of each server.
+class CommandLog:
+    """Durable record of the last completed command of each server.
 
     If the file cannot be written, for example on a full disk, the agent still manages its guests.
     """
@@ -73,13 +73,13 @@ class Orders:
         self.done: dict[str, int] = {}
         if path.exists():
             self.done = msgspec.json.decode(path.read_bytes(), type=dict[str, int])
-        self._kept = dict(self.done)  # The contents last written to the file.
+        self._stored = dict(self.done)  # The contents last written to the file.
         self._fault = ""
 
-    def carry_out(self, server_id: str, order: int) -> None:
-        """Record an order as completed. Call this before reporting it."""
-        if order > self.done.get(server_id, 0):
-            self.done[server_id] = order
+    def record_completed(self, server_id: str, command: int) -> None:
+        """Record a command as completed. Call this before reporting it."""
+        if command > self.done.get(server_id, 0):
+            self.done[server_id] = command
             self.store()
 
     def retain_only(self, server_ids: set[str]) -> None:
@@ -90,7 +90,7 @@ class Orders:
 
     def store(self) -> None:
         """Write the records to the file if they have changed."""
-        if self.done == self._kept:
+        if self.done == self._stored:
             return
         try:
             write_durably(self._path, msgspec.json.encode(self.done))
@@ -100,7 +100,7 @@ class Orders:
                 log.error("%s cannot be written: %s", self._path, fault)
             self._fault = fault
         else:
-            self._kept, self._fault = dict(self.done), ""
+            self._stored, self._fault = dict(self.done), ""
 
 
 class _Fault(msgspec.Struct):
@@ -122,7 +122,7 @@ class _Restart(msgspec.Struct):
 class Agent:
     """The compute agent of one host.
 
-    Call `run_for_ever` to run it until cancelled.
+    Call `run_forever` to run it until cancelled.
 
     `boots_max` limits concurrent boots when all guests restart, such as after a power cut, and None
     means no limit. Under emulation, guests that boot together take twice as long. `memory` stores
@@ -134,32 +134,34 @@ class Agent:
         host: str,
         hypervisor: Hypervisor,
         api: Api,
-        orders: Orders,
+        commands: CommandLog,
         *,
         boots_max: int | None = None,
         memory: NvramStore | None = None,
     ) -> None:
         self._hypervisor = hypervisor
         self._api = api
-        self._orders = orders
+        self._commands = commands
         self._boots_max = boots_max
-        self._memory = memory
+        self._nvram = memory
         self._power = {
             reconcile.START: hypervisor.start,
             reconcile.STOP: hypervisor.stop,
             reconcile.PAUSE: hypervisor.pause,
             reconcile.SUSPEND: hypervisor.suspend,
         }
-        self._wanted = DesiredHostState("", host)
-        self._off: set[str] = set()  # IDs of the servers whose desired state is stopped.
-        self._known = False  # True once a desired state has been received.
+        self._desired = DesiredHostState("", host)
+        self._stopped_ids: set[str] = set()  # IDs of the servers whose desired state is stopped.
+        self._has_desired_state = False  # True once a desired state has been received.
         self._woken = asyncio.Event()
         self._running: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
-        self._asked: dict[str, float] = {}  # Time of the shutdown request, by server ID.
-        self._told: HostReport | None = None
-        self._told_s = 0.0
+        self._shutdown_requested_s: dict[
+            str, float
+        ] = {}  # Time of the shutdown request, by server ID.
+        self._last_report: HostReport | None = None
+        self._last_report_s = 0.0
         self._observed: dict[str, Observed] = {}
 
     @property
@@ -167,7 +169,7 @@ class Agent:
         """The guest states from the last reconcile pass."""
         return self._observed
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Poll the desired state and reconcile until cancelled.
 
         Steps that have already started run to completion.
@@ -179,27 +181,27 @@ class Agent:
     async def _poll_desired_state_forever(self) -> None:
         while True:
             try:
-                desired = await self._api.wanted(self._wanted.version, POLL_S)
+                desired = await self._api.poll_desired_state(self._desired.version, POLL_S)
             except RingstackError as error:
                 log.info(
                     "could not fetch the desired state from the Compute API: %s", error.message
                 )
                 await asyncio.sleep(OFFLINE_S)
                 continue
-            if desired.version != self._wanted.version or not self._known:
-                self._wanted, self._known = desired, True
-                self._off = {
+            if desired.version != self._desired.version or not self._has_desired_state:
+                self._desired, self._has_desired_state = desired, True
+                self._stopped_ids = {
                     server.server_id for server in desired.servers if server.power == STOPPED
                 }
                 desired_ids = {server.server_id for server in desired.servers}
-                self._orders.retain_only(desired_ids | self._observed.keys())
+                self._commands.retain_only(desired_ids | self._observed.keys())
                 self._woken.set()
 
     async def _reconcile_forever(self) -> None:
         while True:
             self._woken.clear()
             try:
-                await self.act()
+                await self.reconcile_once()
             except RingstackError as error:
                 log.warning("a hypervisor or API call failed: %s", error.message)
                 await asyncio.sleep(OFFLINE_S)
@@ -214,13 +216,13 @@ class Agent:
         )
         return min(OBSERVE_EVERY_S, max(0.02, soonest - now_s))
 
-    async def act(self) -> None:
+    async def reconcile_once(self) -> None:
         """Run one reconcile pass: observe, start the needed steps and report changes."""
-        version, busy = self._wanted.version, set(self._running)
+        version, busy = self._desired.version, set(self._running)
         self._observed = await self._hypervisor.observe()
-        self._orders.store()
-        if self._known:  # Take no action before the first desired state has arrived.
-            self._begin(reconcile.steps(self._wanted, self._observed, self._orders.done))
+        self._commands.store()
+        if self._has_desired_state:  # Take no action before the first desired state has arrived.
+            self._begin(reconcile.steps(self._desired, self._observed, self._commands.done))
         await self._send_report(version, busy | self._running.keys())
 
     def _begin(self, pending_steps: list[reconcile.Step]) -> None:
@@ -232,8 +234,8 @@ class Agent:
             step.server_id for step in pending_steps if step.verb == reconcile.SHUTDOWN
         }
         # The guest is off, or no longer needs to shut down.
-        for server_id in self._asked.keys() - shutting_down:
-            del self._asked[server_id]
+        for server_id in self._shutdown_requested_s.keys() - shutting_down:
+            del self._shutdown_requested_s[server_id]
         for server_id in self._restarts.keys() - self._observed.keys():
             del self._restarts[server_id]
         for server_id in self._faults.keys() - plans.keys() - self._running.keys():
@@ -243,13 +245,13 @@ class Agent:
             if server_id in self._running or (fault is not None and fault.after_s > now_s):
                 continue
             if not self._is_restart(server_id, plan) or self._may_restart(server_id, now_s):
-                task = asyncio.create_task(self._follow(server_id, plan))
+                task = asyncio.create_task(self._run_steps(server_id, plan))
                 self._running[server_id] = task
 
     def _is_restart(self, server_id: str, plan: list[reconcile.Step]) -> bool:
-        """Return True if the plan restarts a crashed guest without an explicit order."""
+        """Return True if the plan restarts a crashed guest without an explicit command."""
         guest = self._observed.get(server_id)
-        starts = any(step.verb == reconcile.START and not step.order for step in plan)
+        starts = any(step.verb == reconcile.START and not step.command for step in plan)
         return guest is not None and guest.power == CRASHED and starts
 
     def _may_restart(self, server_id: str, now_s: float) -> bool:
@@ -266,7 +268,7 @@ class Agent:
         log.warning("server %s ended by itself and is started again", server_id)
         return True
 
-    def _take_back_restart(self, server_id: str) -> None:
+    def _undo_restart(self, server_id: str) -> None:
         """Undo the record of a restart that failed, for example because of missing disks.
 
         The guest never ran, so the attempt does not count as another crash.
@@ -275,13 +277,13 @@ class Agent:
         if last is not None and last.before is not None:
             self._restarts[server_id] = last.before
 
-    async def _follow(self, server_id: str, plan: list[reconcile.Step]) -> None:
+    async def _run_steps(self, server_id: str, plan: list[reconcile.Step]) -> None:
         loop = asyncio.get_running_loop()
         try:
             for step in plan:
-                await self._take(step)
-                if step.order:
-                    self._orders.carry_out(server_id, step.order)
+                await self._run_step(step)
+                if step.command:
+                    self._commands.record_completed(server_id, step.command)
         except Exception as error:
             if not isinstance(error, (RingstackError, OSError)):
                 log.exception("a step for server %s failed", server_id)
@@ -292,24 +294,24 @@ class Agent:
             fault.attempts += 1
             log.info("server %s: %s (attempt %d)", server_id, reason, fault.attempts)
             if self._is_restart(server_id, plan):
-                self._take_back_restart(server_id)
+                self._undo_restart(server_id)
         else:
             self._faults.pop(server_id, None)
         finally:
             self._running.pop(server_id, None)
             self._woken.set()
 
-    async def _take(self, step: reconcile.Step) -> None:
+    async def _run_step(self, step: reconcile.Step) -> None:
         """Run one step on the hypervisor."""
         server_id, hypervisor = step.server_id, self._hypervisor
         match step.verb:
             case reconcile.DEFINE if step.domain is not None:
-                if self._memory is not None and step.domain.firmware:
-                    await self._memory.bring(server_id)
+                if self._nvram is not None and step.domain.firmware:
+                    await self._nvram.download(server_id)
                 await hypervisor.define(step.domain)
             case reconcile.DESTROY:
-                if self._memory is not None:
-                    await self._memory.store(server_id)
+                if self._nvram is not None:
+                    await self._nvram.store(server_id)
                 await hypervisor.destroy(server_id)
             case reconcile.ATTACH_DISK if step.disk is not None:
                 await hypervisor.attach_disk(server_id, step.disk)
@@ -333,12 +335,14 @@ class Agent:
     async def _shut_down(self, server_id: str, stop_s: int) -> None:
         """Request a shutdown once, and power the guest off after `stop_s` seconds."""
         loop = asyncio.get_running_loop()
-        if server_id not in self._asked:
-            self._asked[server_id] = loop.time()  # Start the timer even if the request fails.
+        if server_id not in self._shutdown_requested_s:
+            self._shutdown_requested_s[server_id] = (
+                loop.time()
+            )  # Start the timer even if the request fails.
             await self._hypervisor.shutdown(server_id)
             # Restart the timer, because the call may have waited a minute for the guest agent.
-            self._asked[server_id] = loop.time()
-        elif loop.time() - self._asked[server_id] >= stop_s:
+            self._shutdown_requested_s[server_id] = loop.time()
+        elif loop.time() - self._shutdown_requested_s[server_id] >= stop_s:
             await self._hypervisor.stop(server_id)
         else:
             await asyncio.sleep(min(OBSERVE_EVERY_S, 0.2))
@@ -349,28 +353,28 @@ class Agent:
         report = HostReport(
             version,
             await self._hypervisor.capacity(),
-            tuple(self._with_memory(server_id) for server_id in sorted(server_ids)),
+            tuple(self._with_command_and_fault(server_id) for server_id in sorted(server_ids)),
             tuple(sorted(busy)),
         )
-        if report == self._told and now_s - self._told_s < HEARTBEAT_S:
+        if report == self._last_report and now_s - self._last_report_s < HEARTBEAT_S:
             return
         try:
             await self._api.report(report)
         except Unavailable as error:
             log.info("could not send the report to the Compute API: %s", error.message)
             return
-        self._told, self._told_s = report, now_s
+        self._last_report, self._last_report_s = report, now_s
 
-    def _with_memory(self, server_id: str) -> Observed:
-        """Return a server's observed state with its last completed order and its fault."""
+    def _with_command_and_fault(self, server_id: str) -> Observed:
+        """Return a server's observed state with its last completed command and its fault."""
         fault = self._faults.get(server_id)
         guest = self._observed.get(server_id) or Observed(server_id, ABSENT)
         if (
-            guest.power == CRASHED and server_id in self._off
+            guest.power == CRASHED and server_id in self._stopped_ids
         ):  # A crashed guest whose desired state is stopped is reported as stopped.
             guest = msgspec.structs.replace(guest, power=STOPPED)
         return msgspec.structs.replace(
             guest,
-            order_done=max(guest.order_done, self._orders.done.get(server_id, 0)),
+            command_done=max(guest.command_done, self._commands.done.get(server_id, 0)),
             fault="" if fault is None else fault.reason,
         )

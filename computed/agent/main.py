@@ -20,7 +20,7 @@ from computed.agent.domain_xml import HostSettings
 from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
-from computed.agent.loop import Agent, Orders
+from computed.agent.loop import Agent, CommandLog
 from computed.agent.meters import measure_forever, open_meters
 from computed.agent.nvram import NvramStore
 from computed.agent.outbox import METERS
@@ -80,8 +80,8 @@ async def serve(data: Path) -> None:
     )
     boots_max = None if kind == "kvm" else os.cpu_count()
     memory = NvramStore(paths.machines, api)
-    orders = Orders(paths.orders)
-    agent = Agent(paths.host, hypervisor, api, orders, boots_max=boots_max, memory=memory)
+    commands = CommandLog(paths.commands)
+    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, memory=memory)
 
     metrics_port = await daemon.serve_metrics(
         Metrics(lambda: {"compute_machines": len(agent.observed)})
@@ -91,10 +91,10 @@ async def serve(data: Path) -> None:
     meters_dir, get_statistics = paths.directory / METERS, hypervisor.statistics
     meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
     running = [
-        asyncio.create_task(agent.run_for_ever()),
+        asyncio.create_task(agent.run_forever()),
         asyncio.create_task(memory.upload_forever()),
         asyncio.create_task(measure_forever(meters)),
-        asyncio.create_task(libvirtd.store(host_uuid)),
+        asyncio.create_task(libvirtd.supervise(host_uuid)),
     ]
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(stop_signal, running)

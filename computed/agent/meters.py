@@ -116,7 +116,7 @@ async def measure_forever(opened: Callable[[], Meters]) -> None:
     """
     while True:
         try:
-            await opened().run_for_ever()
+            await opened().run_forever()
         except Exception:
             log.exception("guest metering is suspended")
         await asyncio.sleep(RETRY_S_MAX)
@@ -136,7 +136,7 @@ class Meters:
     """The metering loop of one host.
 
     `statistics` returns the libvirt statistics of all guests, keyed by server ID. Call
-    `run_for_ever` to run it until cancelled.
+    `run_forever` to run it until cancelled.
     """
 
     def __init__(
@@ -150,12 +150,12 @@ class Meters:
     ) -> None:
         self._env, self._host, self._statistics, self._api = env, host, statistics, api
         self._outbox, self._key = outbox, key
-        self._busy: dict[str, CpuSample] = {}
+        self._cpu_samples: dict[str, CpuSample] = {}
         # Placeholder until the settings arrive from the API.
         self._settings = Settings(0, ())
-        self._told, self._batched = asyncio.Event(), asyncio.Event()
+        self._settings_received, self._batched = asyncio.Event(), asyncio.Event()
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Measure and send until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._measure_forever())
@@ -163,19 +163,19 @@ class Meters:
 
     async def _measure_forever(self) -> None:
         while True:
-            await self._told.wait()
+            await self._settings_received.wait()
             now_us = self._env.wall_us()
             due_us = next_poll_us(self._host, self._settings.interval_s, now_us)
             await asyncio.sleep((due_us - now_us) / SECOND_US)
             try:
                 if self._settings.meters:
-                    await self.look()
+                    await self.measure()
             except RingstackError as error:
                 log.warning("guests cannot be measured: %s", error.message)
             except OSError as error:
                 log.warning("could not store measurements: %s", error)
 
-    async def look(self) -> None:
+    async def measure(self) -> None:
         """Measure all guests once and queue the signed batch for delivery.
 
         Raises:
@@ -187,14 +187,16 @@ class Meters:
         taken_us = self._env.wall_us()
         readings = itertools.chain.from_iterable(
             (
-                server_readings(server_id, stats, self._busy.get(server_id), taken_us),
+                server_readings(server_id, stats, self._cpu_samples.get(server_id), taken_us),
                 *device_readings(server_id, stats),
             )
             for server_id, stats in sorted(stats_by_server.items())
         )
         selected = tuple(enabled_readings(readings, meters))
         now = {server_id: busy_ns(stats) for server_id, stats in stats_by_server.items()}
-        self._busy = {name: CpuSample(taken_us, ns) for name, ns in now.items() if ns is not None}
+        self._cpu_samples = {
+            name: CpuSample(taken_us, ns) for name, ns in now.items() if ns is not None
+        }
         outbox = self._outbox
         batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, selected)
         outbox.add(sign(batch, self._key))
@@ -232,9 +234,9 @@ class Meters:
                 self._apply_settings(await self._api.deliver(batch))
             except Refused as error:
                 log.error("batch %d was rejected: %s", number, error.message)
-            self._outbox.take_out(number)
+            self._outbox.remove(number)
             first = self._outbox.first()
 
     def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings
-        self._told.set()
+        self._settings_received.set()

@@ -49,20 +49,20 @@ class NvramStore:
 
     def __init__(self, directory: Path, api: NvramApi) -> None:
         self._directory = directory
-        self._keeper = api
+        self._api = api
         # Modification time of the last uploaded file, by server ID.
-        self._kept: dict[str, int] = {}
+        self._uploaded: dict[str, int] = {}
 
     def _path(self, server_id: str) -> Path:
         return Path(variables_path(str(self._directory), server_id))
 
-    async def bring(self, server_id: str) -> None:
+    async def download(self, server_id: str) -> None:
         """Download a server's variables if there is no local file, or raise Unavailable.
 
         Call this before defining the guest.
         """
         path = self._path(server_id)
-        if not path.exists() and (data := await self._keeper.firmware(server_id)):
+        if not path.exists() and (data := await self._api.firmware(server_id)):
             try:
                 await asyncio.to_thread(lambda: write_durably(path, _decompress(data)))
             except Corrupt as error:  # Most guests can boot without their saved variables.
@@ -76,25 +76,25 @@ class NvramStore:
         path = self._path(server_id)
         try:
             written = path.stat().st_mtime_ns
-            if self._kept.get(server_id) == written:
+            if self._uploaded.get(server_id) == written:
                 return
             data = await asyncio.to_thread(lambda: zlib.compress(path.read_bytes(), 1))
         except FileNotFoundError:  # The guest has no variables file.
             return
         try:
-            await self._keeper.save_firmware(server_id, data)
+            await self._api.save_firmware(server_id, data)
         # The server was deleted or has moved to a host with newer variables.
         except NotFound:
             return
-        self._kept[server_id] = written
+        self._uploaded[server_id] = written
 
     async def upload_forever(self) -> None:
         """Upload all changed variable files every `EVERY_S` seconds."""
         while True:
             await asyncio.sleep(EVERY_S)
             names = {path.stem for path in self._directory.glob("*" + VARIABLES)}
-            for gone in self._kept.keys() - names:
-                del self._kept[gone]
+            for gone in self._uploaded.keys() - names:
+                del self._uploaded[gone]
             for server_id in sorted(names):
                 try:
                     await self.store(server_id)

@@ -73,7 +73,7 @@ class Outbox:
         while len(self._bytes) > BATCHES_MAX or sum(self._bytes.values()) > BYTES_MAX:
             oldest = next(iter(self._bytes))
             log.error("the measurement queue is full: batch %d was dropped", oldest)
-            self.take_out(oldest)
+            self.remove(oldest)
 
     def first(self) -> tuple[int, bytes] | None:
         """Return the number and data of the oldest queued batch, or None.
@@ -91,7 +91,7 @@ class Outbox:
                 self._path(number).unlink(missing_ok=True)
         return None
 
-    def take_out(self, number: int) -> None:
+    def remove(self, number: int) -> None:
         """Remove a batch that was delivered or permanently dropped."""
         if self._bytes.pop(number, None) is None:
             return

@@ -34,8 +34,8 @@ class HostPaths:
         return self.directory / "m"
 
     @property
-    def orders(self) -> Path:
-        """The file that records completed orders."""
+    def commands(self) -> Path:
+        """The file that records completed commands."""
         return self.directory / "orders.json"
 
     def host_uuid(self, env: Env) -> str:

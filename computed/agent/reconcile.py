@@ -22,13 +22,13 @@ from computed.contract import (
     RUNNING,
     STOPPED,
     SUSPENDED,
+    Command,
     DesiredHostState,
     DesiredServer,
     Disk,
     Domain,
     Interface,
     Observed,
-    Order,
 )
 
 # Step verbs. Each except DONE is the hypervisor method of the same name. For SHUTDOWN, the agent
@@ -37,10 +37,15 @@ DEFINE, START, SHUTDOWN, STOP, PAUSE = "define", "start", "shutdown", "stop", "p
 RESUME, SUSPEND, DESTROY = "resume", "suspend", "destroy"
 ATTACH_DISK, DETACH_DISK, RESIZE_DISK = "attach_disk", "detach_disk", "resize_disk"
 ATTACH_INTERFACE, DETACH_INTERFACE = "attach_interface", "detach_interface"
-DONE = "done"  # Only records that the order is complete.
+DONE = "done"  # Only records that the command is complete.
 
-# Kinds of orders.
-ORDER_START, ORDER_REBOOT, ORDER_RESET, ORDER_RESIZE = "start", "reboot", "reset", "resize_disk"
+# Kinds of commands.
+COMMAND_START, COMMAND_REBOOT, COMMAND_RESET, COMMAND_RESIZE = (
+    "start",
+    "reboot",
+    "reset",
+    "resize_disk",
+)
 IDLE = frozenset({PAUSED, SUSPENDED})
 # Device changes run before these verbs, because a paused or suspended guest cannot release a
 # device. All other power changes run first. They unblock a guest that does not release a device,
@@ -51,7 +56,7 @@ AFTER_DEVICE_STEPS = frozenset({PAUSE, SUSPEND, DONE})
 class Step(msgspec.Struct, frozen=True):
     """One action on a server.
 
-    If `order` is set, completing the step completes that order and all earlier ones.
+    If `command` is set, completing the step completes that command and all earlier ones.
     """
 
     server_id: str
@@ -60,7 +65,7 @@ class Step(msgspec.Struct, frozen=True):
     disk: Disk | None = None
     interface: Interface | None = None
     name: str = ""  # Attachment ID or port ID of the device to detach.
-    order: int = 0
+    command: int = 0
     stop_s: int = 60
 
 
@@ -69,12 +74,12 @@ def steps(
 ) -> list[Step]:
     """Return the steps to run now for all servers.
 
-    `done` maps each server ID to its highest completed order, from the host's durable record.
+    `done` maps each server ID to its highest completed command, from the host's durable record.
     """
     planned: list[Step] = []
     for server in desired.servers:
         guest = observed.get(server.server_id) or Observed(server.server_id, ABSENT)
-        carried_out = max(done.get(server.server_id, 0), guest.order_done)
+        carried_out = max(done.get(server.server_id, 0), guest.command_done)
         planned += server_steps(server, guest, carried_out)
     return planned
 
@@ -85,13 +90,13 @@ def server_steps(desired: DesiredServer, observed: Observed, carried_out: int) -
     if domain is None or desired.power == ABSENT:
         return [Step(name, DESTROY)] if observed.power != ABSENT else []
     attachment_ids = {disk.attachment_id for disk in domain.disks}
-    orders = [
-        order
-        for order in desired.orders
-        if order.id > carried_out
-        and (order.kind != ORDER_RESIZE or order.argument in attachment_ids)
+    commands = [
+        command
+        for command in desired.commands
+        if command.id > carried_out
+        and (command.kind != COMMAND_RESIZE or command.argument in attachment_ids)
     ]
-    power = power_steps(desired, domain, observed.power, orders)
+    power = power_steps(desired, domain, observed.power, commands)
     verbs = {step.verb for step in power}
     device_steps: list[Step] = []
     if observed.power == ABSENT:
@@ -100,7 +105,7 @@ def server_steps(desired: DesiredServer, observed: Observed, carried_out: int) -
         device_steps += hotplug_steps(desired, domain, observed)
     # A suspended guest cannot be notified, so its disks are resized after it resumes.
     asleep = SUSPEND in verbs or (observed.power == SUSPENDED and not power)
-    return device_steps + power + ([] if asleep else resize_steps(domain, orders))
+    return device_steps + power + ([] if asleep else resize_steps(domain, commands))
 
 
 def hotplug_steps(desired: DesiredServer, domain: Domain, observed: Observed) -> list[Step]:
@@ -130,56 +135,56 @@ def hotplug_steps(desired: DesiredServer, domain: Domain, observed: Observed) ->
     return device_steps
 
 
-def resize_steps(domain: Domain, orders: list[Order]) -> list[Step]:
-    """Return the steps for pending resize orders, whose argument is an attachment ID."""
+def resize_steps(domain: Domain, commands: list[Command]) -> list[Step]:
+    """Return the steps for pending resize commands, whose argument is an attachment ID."""
     disks = {disk.attachment_id: disk for disk in domain.disks}
     return [
-        Step(domain.server_id, RESIZE_DISK, disk=disks[order.argument], order=order.id)
-        for order in orders
-        if order.kind == ORDER_RESIZE and order.argument in disks
+        Step(domain.server_id, RESIZE_DISK, disk=disks[command.argument], command=command.id)
+        for command in commands
+        if command.kind == COMMAND_RESIZE and command.argument in disks
     ]
 
 
 def power_steps(
-    desired: DesiredServer, domain: Domain, power: str, orders: list[Order]
+    desired: DesiredServer, domain: Domain, power: str, commands: list[Command]
 ) -> list[Step]:
     """Return the steps from the current to the desired power state.
 
-    `orders` holds the pending orders.
+    `commands` holds the pending commands.
     """
-    name, last = desired.server_id, max((order.id for order in orders), default=0)
-    kinds = {order.kind for order in orders}
-    start = [Step(name, DEFINE, domain=domain), Step(name, START, order=last)]
+    name, last = desired.server_id, max((command.id for command in commands), default=0)
+    kinds = {command.kind for command in commands}
+    start = [Step(name, DEFINE, domain=domain), Step(name, START, command=last)]
     if desired.power == STOPPED:
         return stop_steps(desired, power, last)
     if power == ABSENT:
-        return [Step(name, START, order=last)]
+        return [Step(name, START, command=last)]
     if power == CRASHED:
         return start
     if power == STOPPED:
-        return start if kinds & {ORDER_START, ORDER_REBOOT, ORDER_RESET} else []
-    if ORDER_RESET in kinds or (ORDER_REBOOT in kinds and power in IDLE):
+        return start if kinds & {COMMAND_START, COMMAND_REBOOT, COMMAND_RESET} else []
+    if COMMAND_RESET in kinds or (COMMAND_REBOOT in kinds and power in IDLE):
         return [Step(name, STOP), *start]
-    if ORDER_REBOOT in kinds:  # Once the guest is off, the pending reboot order starts it.
+    if COMMAND_REBOOT in kinds:  # Once the guest is off, the pending reboot command starts it.
         return [Step(name, SHUTDOWN, stop_s=desired.stop_s)]
-    # A resize order is completed by its own step.
-    last = 0 if ORDER_RESIZE in kinds else last
+    # A resize command is completed by its own step.
+    last = 0 if COMMAND_RESIZE in kinds else last
     if power == RUNNING and desired.power in IDLE:
-        return [Step(name, PAUSE if desired.power == PAUSED else SUSPEND, order=last)]
+        return [Step(name, PAUSE if desired.power == PAUSED else SUSPEND, command=last)]
     if power in IDLE and desired.power != power:
-        return [Step(name, RESUME, domain=domain, order=last)]
-    settled = [order for order in orders if order.kind != ORDER_RESIZE]
-    return [Step(name, DONE, order=last)] if settled and ORDER_RESIZE not in kinds else []
+        return [Step(name, RESUME, domain=domain, command=last)]
+    settled = [command for command in commands if command.kind != COMMAND_RESIZE]
+    return [Step(name, DONE, command=last)] if settled and COMMAND_RESIZE not in kinds else []
 
 
 def stop_steps(desired: DesiredServer, power: str, last: int) -> list[Step]:
     """Return the steps for a guest that must be off.
 
-    Pending start orders are completed without effect.
+    Pending start commands are completed without effect.
     """
     name = desired.server_id
     if power == RUNNING and desired.stop_s > 0:
         return [Step(name, SHUTDOWN, stop_s=desired.stop_s)]
     if power in {RUNNING, PAUSED, SUSPENDED}:
         return [Step(name, STOP)]
-    return [Step(name, DONE, order=last)] if last else []
+    return [Step(name, DONE, command=last)] if last else []

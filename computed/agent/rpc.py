@@ -48,12 +48,12 @@ class AgentRpc:
     ) -> None:
         self._holder = holder
         self._freezer = freezer or Freezer(holder)
-        self._lines = ConsoleConnections(env)
+        self._consoles = ConsoleConnections(env)
 
     async def handle(self, request: Request) -> Response:
         """Handle one request and convert errors to HTTP statuses."""
         try:
-            return await self._answer(request)
+            return await self._dispatch(request)
         except NotFound as error:
             return _error_response(404, error)
         except Refused as error:
@@ -61,10 +61,10 @@ class AgentRpc:
         except RingstackError as error:
             return _error_response(503, error)
 
-    async def _answer(self, request: Request) -> Response:
+    async def _dispatch(self, request: Request) -> Response:
         kind, _, server_id = request.path.removeprefix("/").partition("/")
         if kind == "line":
-            return await self._line(request, server_id)
+            return await self._handle_console(request, server_id)
         hypervisor = self._holder(server_id)
         match request.method, kind:
             case "GET", "log":
@@ -80,7 +80,7 @@ class AgentRpc:
             case "POST", ("freeze" | "thaw"):
                 return await self._quiesce(request, kind, server_id)
             case "POST", ("vnc" | "serial"):
-                line = await self._lines.open(await hypervisor.console(server_id, kind))
+                line = await self._consoles.open(await hypervisor.console(server_id, kind))
                 return _json(200, {"line": line})
         raise NotFound("NoQuestion", "the agent does not support this request")
 
@@ -93,14 +93,14 @@ class AgentRpc:
         await self._freezer.freeze(server_id, lease_id)
         return _json(200, {})
 
-    async def _line(self, request: Request, name: str) -> Response:
+    async def _handle_console(self, request: Request, name: str) -> Response:
         """Read from, write to or close an open console."""
         if request.method == "GET":
-            return Response(200, (), await self._lines.read(name))
+            return Response(200, (), await self._consoles.read(name))
         if request.method == "POST":
-            await self._lines.write(name, await request.body.read_all(TYPED_BYTES_MAX))
+            await self._consoles.write(name, await request.body.read_all(TYPED_BYTES_MAX))
         else:
-            self._lines.close(name)
+            self._consoles.close(name)
         return Response(204)
 
 

@@ -42,14 +42,14 @@ class HostCalls:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
-        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # Keyed by host name.
+        self._report_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # Keyed by host name.
 
     def routes(self) -> list[Route]:
         """Return the routes, with one metadata route for each supported path depth."""
         host, guests = "ringstack:compute:host", "ringstack:compute:metadata"
         route_list = [
-            Route("GET", "/host/{host}", host, self.wanted),
-            Route("POST", "/host/{host}", host, self.reported, 204),
+            Route("GET", "/host/{host}", host, self.poll_desired_state),
+            Route("POST", "/host/{host}", host, self.receive_report, 204),
             Route("GET", "/host/{host}/firmware/{server_id}", host, self.firmware),
             Route(
                 "PUT",
@@ -59,7 +59,7 @@ class HostCalls:
                 204,
                 body_bytes_max=FIRMWARE_BYTES_MAX,
             ),
-            Route("GET", "/why/{server_id}", "ringstack:compute:console", self.why),
+            Route("GET", "/why/{server_id}", "ringstack:compute:console", self.explain_scheduling),
         ]
         path = "/metadata/{port_id}"
         for depth in range(METADATA_DEPTH_MAX):
@@ -70,7 +70,7 @@ class HostCalls:
         route_list.append(Route("POST", credential_route, guests, self.set_password, 200))
         return route_list
 
-    async def wanted(self, call: ApiRequest) -> ApiResponse:
+    async def poll_desired_state(self, call: ApiRequest) -> ApiResponse:
         """Long-poll for the desired state of all servers on a host.
 
         Return when its version differs from the `known_version` query parameter, or after `wait_s`
@@ -79,7 +79,7 @@ class HostCalls:
         host = _host(call)
         known_version = call.query.get("seen") or ""
         left_s = _seconds(call.query.get("wait_s"))
-        feed = self._service.wanted.of(host)
+        feed = self._service.desired_state_changed.of(host)
         while True:
             mark = feed.mark
             host_state = await desired_state.prepare_to_send(self._service, host)
@@ -91,7 +91,7 @@ class HostCalls:
             await feed.wait(step_s, mark)
             left_s -= step_s
 
-    async def reported(self, call: ApiRequest) -> None:
+    async def receive_report(self, call: ApiRequest) -> None:
         """Record the observed state that a host reports."""
         host = _host(call)
         try:
@@ -100,7 +100,7 @@ class HostCalls:
             raise bad_request(f"The report is malformed: {error}") from None
         if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
             raise bad_request("That is no host.")
-        async with self._hearing[
+        async with self._report_locks[
             host
         ]:  # Serialize reports per host, or an older report could overwrite a newer one.
             async with self._database.read() as db:
@@ -133,7 +133,7 @@ class HostCalls:
         """Return the metadata document for the guest attached to a port."""
         call.allow()
         async with self._database.read() as db:
-            row = await self._behind(db, call)
+            row = await self._get_server_by_port(db, call)
             disks = await servers.get_disks(db, row["id"])
             nics = await servers.get_nics(db, row["id"])
             addresses = await devices.get_addresses(db, self._service, nics)
@@ -156,7 +156,7 @@ class HostCalls:
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
         return ApiResponse(document, headers=(("Content-Type", kind),))
 
-    async def why(self, call: ApiRequest) -> dict[str, Any]:
+    async def explain_scheduling(self, call: ApiRequest) -> dict[str, Any]:
         """Explain why a server was scheduled to its host, or why no host was found."""
         call.allow()
         async with self._database.read() as db:
@@ -174,7 +174,7 @@ class HostCalls:
             "host_count": host_count,
         }
 
-    async def _behind(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get_server_by_port(self, db: Connection, call: ApiRequest) -> Row:
         """Return the server attached to the port in the path, or raise Fault 404."""
         where = tables.nic.c.port_id == call.variables["port_id"]
         nic = await rows.fetch_one(db, tables.nic.select().where(where))
@@ -189,7 +189,7 @@ class HostCalls:
         """
         call.allow()
         async with self._database.read() as db:
-            row = await self._behind(db, call)
+            row = await self._get_server_by_port(db, call)
         kind = ("Content-Type", "text/plain")
         return ApiResponse((row["password"] or "").encode(), headers=(kind,))
 
@@ -202,7 +202,7 @@ class HostCalls:
         if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
             raise bad_request(f"The password must be 1 to {PASSWORD_BYTES_MAX} bytes long.")
         async with self._database.write() as db:
-            row = await self._behind(db, call)
+            row = await self._get_server_by_port(db, call)
             if row["password"]:
                 raise conflict("The password is already set.")
             text = call.raw.decode("utf-8", "replace")

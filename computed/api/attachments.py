@@ -324,7 +324,7 @@ class Interfaces:
             servers.check(row, "attach_interface")
             servers.check_placed(row)
             nic_rows = await servers.get_nics(db, row["id"])
-            nic = await self._wanted(db, call, row, fields)
+            nic = await self._requested_nic(db, call, row, fields)
             nic |= {"server_id": row["id"], "position": len(nic_rows), "tag": fields.get("tag")}
             await rows.insert(db, servers.NICS, nic)
             try:
@@ -337,7 +337,7 @@ class Interfaces:
         self._service.wake()
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
-    async def _wanted(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
+    async def _requested_nic(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
         if fields.get("port_id"):
             try:
                 return await nic_request.port_row(

@@ -44,7 +44,7 @@ class Discovery:
     def routes(self) -> list[Route]:
         route_list = [
             Route("GET", "/", PUBLIC, self.all_versions),
-            Route("GET", "/v2.1", PUBLIC, self.one),
+            Route("GET", "/v2.1", PUBLIC, self.show_version),
         ]
         for top in ("/v2.1", "/v2.1/{url_project}"):
             route_list.append(Route("GET", f"{top}/extensions", OWN, self.extensions))
@@ -54,7 +54,7 @@ class Discovery:
     async def all_versions(self, call: ApiRequest) -> dict[str, Any]:
         return {"versions": [old_version(call), version(call)]}
 
-    async def one(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_version(self, call: ApiRequest) -> dict[str, Any]:
         """Return the discovery document for version 2.1, or for 2.0 on the legacy path."""
         body = old_version(call) if "old" in call.request.context else version(call)
         body["links"].append(

@@ -334,7 +334,7 @@ class Flavors:
             left = {name: value for name, value in row["extra_specs"].items() if name != key}
             await rows.update(db, TABLE, row["id"], {"extra_specs": left})
 
-    async def _listed(self, db: Connection, row: Row) -> dict[str, Any]:
+    async def _render_access_list(self, db: Connection, row: Row) -> dict[str, Any]:
         access_rows = await rows.fetch_all(
             db,
             sa.select(ACCESS).where(ACCESS.c.flavor_id == row["id"]).order_by(ACCESS.c.project_id),
@@ -353,7 +353,7 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             if row["public"]:
                 raise Fault(404, "Access list not available for public flavors.")
-            return await self._listed(db, row)
+            return await self._render_access_list(db, row)
 
     async def add_access(self, call: ApiRequest) -> dict[str, Any]:
         """Grant a project access to a flavor."""
@@ -370,7 +370,7 @@ class Flavors:
                     f"{project_id[:80]} combination."
                 )
             await self._grant(db, row["id"], project_id)
-            return await self._listed(db, row)
+            return await self._render_access_list(db, row)
 
     async def remove_access(self, call: ApiRequest) -> dict[str, Any]:
         """Revoke a project's access to a flavor."""
@@ -383,4 +383,4 @@ class Flavors:
                 raise Fault(
                     404, f"Flavor access not found for {row['id']} / {project_id[:80]} combination."
                 )
-            return await self._listed(db, row)
+            return await self._render_access_list(db, row)

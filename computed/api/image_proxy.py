@@ -134,14 +134,14 @@ class ImageProxy:
         for image in await self._images(call):
             full = self._render(call, image)
             rendered.append({name: full[name] for name in ("id", "name", "links")})
-        return {"images": rendered} | self._more(call, rendered)
+        return {"images": rendered} | self._next_link(call, rendered)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List images with all fields."""
         rendered = [self._render(call, image) for image in await self._images(call)]
-        return {"images": rendered} | self._more(call, rendered)
+        return {"images": rendered} | self._next_link(call, rendered)
 
-    def _more(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
+    def _next_link(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
         limit = listing.integer_param(call, "limit")
         page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)

@@ -163,14 +163,14 @@ class Migrations:
         return with_project_variants(
             [
                 Route("GET", "/os-migrations", f"{API}os-migrations:index", self.list),
-                Route("GET", top, f"{rule}:index", self.of_server, since=(2, 23)),
+                Route("GET", top, f"{rule}:index", self.list_for_server, since=(2, 23)),
                 Route("GET", single, f"{rule}:show", self.show, since=(2, 23)),
-                Route("DELETE", single, f"{rule}:delete", self.none, since=(2, 24)),
+                Route("DELETE", single, f"{rule}:delete", self.not_found, since=(2, 24)),
                 Route(
                     "POST",
                     f"{single}/action",
                     f"{rule}:force_complete",
-                    self.none,
+                    self.not_found,
                     202,
                     ObjectSchema({}),
                     since=(2, 22),
@@ -239,7 +239,7 @@ class Migrations:
             body |= {"user_id": row["user_id"], "project_id": row["project_id"]}
         return body
 
-    async def of_server(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_server(self, call: ApiRequest) -> dict[str, Any]:
         """List a server's live migrations; the list is always empty."""
         async with self._database.read() as db:
             await get_visible_server(db, call)
@@ -248,9 +248,9 @@ class Migrations:
 
     async def show(self, call: ApiRequest) -> None:
         """Raise Fault 404, because there are no live migrations."""
-        await self.none(call)
+        await self.not_found(call)
 
-    async def none(self, call: ApiRequest) -> None:
+    async def not_found(self, call: ApiRequest) -> None:
         """Raise Fault 404: there is never a live migration to show, force or abort."""
         async with self._database.read() as db:
             row = await get_visible_server(db, call)

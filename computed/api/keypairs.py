@@ -120,7 +120,7 @@ class Keypairs:
         private, public = "", fields.get("public_key")
         kind = fields.get("type", SSH)
         if public is None:
-            pair = await self._service.env.offload(self._maker(kind, user_id))
+            pair = await self._service.env.offload(self._key_generator(kind, user_id))
             public, private = pair.public, pair.private
         read = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
         fingerprint = read(public)
@@ -147,7 +147,7 @@ class Keypairs:
             body["private_key"] = private
         return ApiResponse({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
 
-    def _maker(self, kind: str, user_id: str) -> Callable[[], keypairs.Pair]:
+    def _key_generator(self, kind: str, user_id: str) -> Callable[[], keypairs.Pair]:
         if kind == SSH:
             return keypairs.generate
         now = datetime.fromtimestamp(self._service.now_us() // 1_000_000, UTC)

@@ -41,7 +41,12 @@ class NetworkProxy:
             [
                 Route("GET", "/os-networks", f"{API}os-networks:list", self.networks),
                 Route("GET", "/os-networks/{network_id}", f"{API}os-networks:show", self.network),
-                Route("GET", "/os-tenant-networks", f"{API}os-tenant-networks:list", self.own),
+                Route(
+                    "GET",
+                    "/os-tenant-networks",
+                    f"{API}os-tenant-networks:list",
+                    self.list_tenant_networks,
+                ),
                 Route(
                     "GET",
                     "/os-tenant-networks/{network_id}",
@@ -49,14 +54,19 @@ class NetworkProxy:
                     self.show_tenant_network,
                 ),
                 Route("GET", "/os-floating-ip-pools", f"{API}os-floating-ip-pools", self.pools),
-                Route("GET", floating, f"{API}os-floating-ips:list", self.floating),
+                Route("GET", floating, f"{API}os-floating-ips:list", self.list_floating_ips),
                 Route("POST", floating, f"{API}os-floating-ips:create", self.allocate, 200),
-                Route("GET", f"{floating}/{{floating_id}}", f"{API}os-floating-ips:show", self.one),
+                Route(
+                    "GET",
+                    f"{floating}/{{floating_id}}",
+                    f"{API}os-floating-ips:show",
+                    self.show_floating_ip,
+                ),
                 Route(
                     "DELETE",
                     f"{floating}/{{floating_id}}",
                     f"{API}os-floating-ips:delete",
-                    self.free,
+                    self.release_floating_ip,
                     202,
                 ),
                 Route("GET", groups, f"{rule}:get", self.groups),
@@ -75,7 +85,10 @@ class NetworkProxy:
         ) + with_project_variants(
             [
                 Route(
-                    "GET", "/servers/{server_id}/os-security-groups", f"{rule}:list", self.of_server
+                    "GET",
+                    "/servers/{server_id}/os-security-groups",
+                    f"{rule}:list",
+                    self.list_server_groups,
                 )
             ]
         )
@@ -109,7 +122,7 @@ class NetworkProxy:
         row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
 
-    async def own(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_tenant_networks(self, call: ApiRequest) -> dict[str, Any]:
         """List networks in the `os-tenant-networks` format."""
         network_rows = await self._networks(call)
         return {
@@ -148,7 +161,7 @@ class NetworkProxy:
             "instance_id": server_id,
         }
 
-    async def floating(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_floating_ips(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's floating IPs."""
         client = self._authorized_client(call)
         response_body = await client.network(
@@ -160,7 +173,7 @@ class NetworkProxy:
             ]
         }
 
-    async def one(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
         client, name = self._authorized_client(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         response_body = await client.network("GET", path, what=f"Floating IP {name[:80]}")
@@ -179,7 +192,7 @@ class NetworkProxy:
         response_body = await client.network("POST", "/floatingips", body)
         return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
-    async def free(self, call: ApiRequest) -> None:
+    async def release_floating_ip(self, call: ApiRequest) -> None:
         """Release a floating IP."""
         name = call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
@@ -262,7 +275,7 @@ class NetworkProxy:
         response_body = await client.network("GET", path, what=label)
         return {"security_group": await self._group(call, response_body["security_group"])}
 
-    def _named(self, call: ApiRequest) -> dict[str, Any]:
+    def _group_attributes(self, call: ApiRequest) -> dict[str, Any]:
         fields = call.part("security_group")
         for name in ("name", "description"):
             value = fields.get(name)
@@ -276,7 +289,7 @@ class NetworkProxy:
     async def create_group(self, call: ApiRequest) -> dict[str, Any]:
         client = self._authorized_client(call)
         response_body = await client.network(
-            "POST", "/security-groups", {"security_group": self._named(call)}
+            "POST", "/security-groups", {"security_group": self._group_attributes(call)}
         )
         return {"security_group": await self._group(call, response_body["security_group"])}
 
@@ -284,7 +297,7 @@ class NetworkProxy:
         """Change a security group's name or description."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
-        body = {"security_group": self._named(call)}
+        body = {"security_group": self._group_attributes(call)}
         response_body = await client.network("PUT", path, body, what=label)
         return {"security_group": await self._group(call, response_body["security_group"])}
 
@@ -343,7 +356,7 @@ class NetworkProxy:
             "DELETE", path, what=f"Security group rule {name}"
         )
 
-    async def of_server(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_server_groups(self, call: ApiRequest) -> dict[str, Any]:
         """List the security groups on a server's ports."""
         client = self._authorized_client(call)
         async with self._service.database.read() as db:

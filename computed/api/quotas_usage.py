@@ -179,9 +179,9 @@ class Quotas:
         name = call.variables["class_name"]
         async with self._database.read() as db:
             limits = await quotas.defaults(db, name)
-        return {"quota_class_set": {"id": name, **self._of_class(call, limits)}}
+        return {"quota_class_set": {"id": name, **self._class_limits(call, limits)}}
 
-    def _of_class(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
+    def _class_limits(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
         resource_names = quota_resource_names(call)
         if call.microversion < (2, 50):
             resource_names = [
@@ -198,7 +198,7 @@ class Quotas:
             for resource, limit in new_limits.items():
                 await self._put(db, quotas.CLASSES, {"name": name, "resource": resource}, limit)
             limits = await quotas.defaults(db, name)
-        return {"quota_class_set": self._of_class(call, limits)}
+        return {"quota_class_set": self._class_limits(call, limits)}
 
 
 class Limits:
@@ -302,7 +302,7 @@ class Usage:
                 db, sa.select(*columns).where(*where).order_by(table.c.number)
             )
 
-    def _one(self, row: Row, start_us: int, end_us: int) -> dict[str, Any]:
+    def _server_usage(self, row: Row, start_us: int, end_us: int) -> dict[str, Any]:
         flavor = row["flavor"]
         began = max(start_us, row["launched_us"] or row["created_us"])
         until_us = row["deleted_us"] or self._service.now_us()
@@ -325,7 +325,7 @@ class Usage:
             "uptime": max(0, until_us - (row["launched_us"] or row["created_us"])) // 1_000_000,
         }
 
-    def _sum(
+    def _project_usage(
         self, target: str, usages: Sequence[dict[str, Any]], period: tuple[int, int]
     ) -> dict[str, Any]:
         return {
@@ -354,11 +354,11 @@ class Usage:
         server_rows, links = self._page(call, await self._servers(*period), "tenant_usages_links")
         by_project: dict[str, Any] = {}
         for row in server_rows:
-            by_project.setdefault(row["project_id"], []).append(self._one(row, *period))
+            by_project.setdefault(row["project_id"], []).append(self._server_usage(row, *period))
         detailed = call.query.get("detailed") == "1"
         tenant_usages = []
         for target, usages in by_project.items():
-            body = self._sum(target, usages, period)
+            body = self._project_usage(target, usages, period)
             if detailed:
                 body["server_usages"] = usages
             tenant_usages.append(body)
@@ -374,9 +374,9 @@ class Usage:
         )
         if not server_rows:
             return {"tenant_usage": {}}
-        usages = [self._one(row, *period) for row in server_rows]
+        usages = [self._server_usage(row, *period) for row in server_rows]
         return {
-            "tenant_usage": {**self._sum(target, usages, period), "server_usages": usages}
+            "tenant_usage": {**self._project_usage(target, usages, period), "server_usages": usages}
         } | links
 
     async def audit(self, call: ApiRequest) -> dict[str, Any]:

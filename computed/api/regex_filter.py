@@ -27,10 +27,10 @@ CLASSES: dict[str, CharPredicate] = {
 
 
 class _Atom(NamedTuple):
-    """A pattern element that matches one character: a literal, or a class (`fits`)."""
+    """A pattern element that matches one character: a literal, or a class (`predicate`)."""
 
-    written: str
-    fits: CharPredicate | None
+    literal: str
+    predicate: CharPredicate | None
     quantifier: str
 
 
@@ -50,7 +50,7 @@ class Pattern:
         # Mask of the literal atoms that each character matches.
         self._chars: dict[str, int] = {}
         # Cache of masks per character, including class atoms.
-        self._known: dict[str, int] = {}
+        self._atoms_by_char: dict[str, int] = {}
         classes: dict[str, tuple[CharPredicate, int]] = {}
         for at, (written, predicate, quantifier) in enumerate(atoms):
             bit = 1 << at
@@ -66,28 +66,28 @@ class Pattern:
 
     def search(self, text: str) -> bool:
         """Return True if the pattern matches anywhere in `text` that its anchors allow."""
-        begin = live = self._reach(1)
+        begin = live = self._epsilon_closure(1)
         if self._from_start:
             begin = 0
-        end, mask_cache, repeated = self._end, self._known, self._repeated
+        end, mask_cache, repeated = self._end, self._atoms_by_char, self._repeated
         for char in text:
             if live & end and not self._to_end:
                 return True
             fitting = mask_cache.get(char)
             if fitting is None:
-                fitting = mask_cache[char] = self._fitting(char)
+                fitting = mask_cache[char] = self._matching_atoms(char)
             matched = live & fitting
-            live = self._reach(matched << 1 | matched & repeated) | begin
+            live = self._epsilon_closure(matched << 1 | matched & repeated) | begin
         return bool(live & end)
 
-    def _fitting(self, char: str) -> int:
+    def _matching_atoms(self, char: str) -> int:
         matched_atoms = self._chars.get(char, 0)
         for predicate, mask in self._classes:
             if predicate(char):
                 matched_atoms |= mask
         return matched_atoms
 
-    def _reach(self, states: int) -> int:
+    def _epsilon_closure(self, states: int) -> int:
         """Return the epsilon closure of `states`.
 
         The carry of an addition propagates each state through the optional atoms that follow it.

@@ -54,8 +54,8 @@ CONSOLE_TYPES: dict[str, str] = {
     "os-getRDPConsole": "rdp",
 }
 OUTPUT = nullable(ObjectSchema({"length": nullable(integer(-1))}, more=False))
-# Maps each action to (policy rule, state table action, desired power state, order). The task state
-# comes from the state table.
+# Maps each action to (policy rule, state table action, desired power state, command). The task
+# state comes from the state table.
 POWER: dict[str, tuple[str, str, str, str]] = {
     "os-start": ("servers:start", "start", RUNNING, "start"),
     "os-stop": ("servers:stop", "stop", STOPPED, ""),
@@ -120,28 +120,28 @@ class ServerActions:
 
     async def power(self, call: ApiRequest) -> None:
         """Start, stop, pause, unpause, suspend or resume the server."""
-        _, action, goal, order = POWER[next(iter(call.body))]
+        _, action, goal, command = POWER[next(iter(call.body))]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await self.begin_power(db, call, row, action, goal=goal, order=order)
+            await self.begin_power(db, call, row, action, goal=goal, command=command)
         self._service.wake()
 
     async def begin_power(
-        self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, order: str
+        self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, command: str
     ) -> None:
         """Set the desired power state and add the power job in the caller's transaction."""
         servers.check(row, action)
         servers.check_placed(row)
         await power.cancel_pending_power_change(db, self._service, row["id"])
-        columns = servers.power_request_columns(row, goal, order)
+        columns = servers.power_request_columns(row, goal, command)
         # The state was reset manually during a rescue, so boot from the server's own disk again.
-        if order and row["rescue"]:
+        if command and row["rescue"]:
             columns["rescue"] = None
             disk_id = row["rescue"]["disk_id"]
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
         action_name = action.removesuffix("_hard")
         doing = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
-        number = columns["command_number"] if order else 0
+        number = columns["command_number"] if command else 0
         await servers.begin(db, self._service, call, row, doing, columns, power=goal, number=number)
 
     async def reboot(self, call: ApiRequest) -> None:
@@ -149,8 +149,8 @@ class ServerActions:
         hard = call.body["reboot"]["type"].upper() == "HARD"
         async with self._database.write() as db:
             row = await self._row(db, call)
-            action, order = ("reboot_hard", "reset") if hard else ("reboot", "reboot")
-            await self.begin_power(db, call, row, action, goal=RUNNING, order=order)
+            action, command = ("reboot_hard", "reset") if hard else ("reboot", "reboot")
+            await self.begin_power(db, call, row, action, goal=RUNNING, command=command)
         self._service.wake()
 
     async def lock(self, call: ApiRequest) -> None:
@@ -255,7 +255,7 @@ class ServerActions:
                 row["image_id"]
             )  # Otherwise the server boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)
-            again = has_local_root or await self._reimaged(db, call, row, image.id)
+            again = has_local_root or await self._check_root_reimage(db, call, row, image.id)
             room_gb = 0 if has_local_root else image.min_disk  # A user's volume may have any size.
             fresh = create_request.root_disk_row(self._service, image, row["flavor"], room_gb)
             disk_rows = await servers.get_disks(db, row["id"])
@@ -267,7 +267,7 @@ class ServerActions:
             device = create_request.free_device(used_devices, fresh["bus"])
             fresh |= {"server_id": row["id"], "boot_index": -1, "device": device}
             await transaction.check_items(db, row["project_id"], fields)
-            columns = await self._rebuilt(db, call, row, fields)
+            columns = await self._rebuild_columns(db, call, row, fields)
             columns["progress"], frozen = 0, create_request.frozen_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
             # reimaged.
@@ -291,7 +291,9 @@ class ServerActions:
         body["adminPass"] = password
         return ApiResponse({"server": body}, headers=(("Location", body["links"][0]["href"]),))
 
-    async def _reimaged(self, db: Connection, call: ApiRequest, row: Row, image_id: str) -> bool:
+    async def _check_root_reimage(
+        self, db: Connection, call: ApiRequest, row: Row, image_id: str
+    ) -> bool:
         """Return True if the rebuild reimages the server's root volume (2.93).
 
         In earlier microversions the volume is unchanged, and the request must name the image that
@@ -320,7 +322,9 @@ class ServerActions:
             )
         return False
 
-    async def _rebuilt(self, db: Connection, call: ApiRequest, row: Row, fields: Row) -> Row:
+    async def _rebuild_columns(
+        self, db: Connection, call: ApiRequest, row: Row, fields: Row
+    ) -> Row:
         """Return the columns that a rebuild changes, other than the image."""
         columns: Row = {}
         for key, column in (
@@ -373,7 +377,7 @@ class ServerActions:
             if not servers.is_built(row) and row["task_state"] != "deleting":
                 await servers.add_job(db, self._service, call, "server.scrub", row["id"])
             else:
-                await self._tidy(db, call, row)
+                await self._clean_up_cancelled_jobs(db, call, row)
             columns |= {"vm_state": state, "task_state": None, "old_flavor": None, "old_host": None}
             if row["host"]:
                 columns["hints"] = move.without_image(row)
@@ -383,7 +387,7 @@ class ServerActions:
             await servers.change(db, self._service, row["id"], **columns)
         self._service.wake()
 
-    async def _tidy(self, db: Connection, call: ApiRequest, row: Row) -> None:
+    async def _clean_up_cancelled_jobs(self, db: Connection, call: ApiRequest, row: Row) -> None:
         """Clean up the claims and disks left by cancelled jobs.
 
         Also delete the shelved image if the server is still on a host.

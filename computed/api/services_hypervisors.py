@@ -71,7 +71,7 @@ class Services:
     def routes(self) -> list[Route]:
         top, single, rule = "/os-services", "/os-services/{service_id}", f"{API}os-services"
         old = [
-            Route("PUT", f"{top}/{verb}", f"{rule}:update", self.old_update, 200, UPDATE)
+            Route("PUT", f"{top}/{verb}", f"{rule}:update", self.legacy_update, 200, UPDATE)
             for verb in ("enable", "disable", "disable-log-reason", "force-down")
         ]
         return with_project_variants(
@@ -136,7 +136,7 @@ class Services:
                 entries = [entry for entry in entries if entry[0][column] == filter_value]
         return {"services": [self._render(call, row, zone) for row, zone in entries]}
 
-    async def _changed(self, db: Connection, row: Row, columns: Row) -> Row:
+    async def _update_host(self, db: Connection, row: Row, columns: Row) -> Row:
         columns["updated_us"] = self._service.now_us()
         await rows.update(db, hosts.TABLE, row["id"], columns)
         return {**row, **columns}
@@ -167,11 +167,11 @@ class Services:
                 columns["disabled_reason"] = fields.get("disabled_reason")
             if "forced_down" in fields:
                 columns["forced_down"] = as_bool(fields["forced_down"])
-            row = await self._changed(db, row, columns)
+            row = await self._update_host(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
         return {"service": self._render(call, self._compute(row), zone)}
 
-    async def old_update(self, call: ApiRequest) -> dict[str, Any]:
+    async def legacy_update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service identified by host and binary name (up to 2.52)."""
         call.allow()
         fields = call.body
@@ -195,7 +195,7 @@ class Services:
                     f"Host '{fields['host']}' with service '{fields['binary']}' could not be "
                     "found.",
                 )
-            row = await self._changed(db, await get_host_or_404(db, fields["host"]), columns)
+            row = await self._update_host(db, await get_host_or_404(db, fields["host"]), columns)
         body = {"host": row["name"], "binary": BINARY}
         if verb == "force-down":
             return {"service": {**body, "forced_down": row["forced_down"]}}
@@ -259,7 +259,7 @@ class Hypervisors:
             ),
         ]
 
-    def _brief(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    def _render_summary(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return {
             "id": row["id"] if call.microversion >= (2, 53) else row["number"],
             "hypervisor_hostname": row["name"],
@@ -267,10 +267,10 @@ class Hypervisors:
             "status": "disabled" if row["disabled"] else "enabled",
         }
 
-    async def _full(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_detail(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, capacity = call.microversion, row["capacity"]
         body: dict[str, Any] = {
-            **self._brief(call, row),
+            **self._render_summary(call, row),
             "host_ip": capacity.get("host_ip") or "127.0.0.1",
             "hypervisor_type": capacity["hypervisor_type"],
             "hypervisor_version": capacity["hypervisor_version"],
@@ -328,7 +328,8 @@ class Hypervisors:
         async with self._database.read() as db:
             page = await self._page(db, call)
             rendered = [
-                await self._with_servers(db, call, self._brief(call, row)) for row in page.rows
+                await self._with_servers(db, call, self._render_summary(call, row))
+                for row in page.rows
             ]
         return {"hypervisors": rendered} | self._link(call, page)
 
@@ -358,7 +359,7 @@ class Hypervisors:
         async with self._database.read() as db:
             page = await self._page(db, call)
             rendered = [
-                await self._with_servers(db, call, await self._full(db, call, row))
+                await self._with_servers(db, call, await self._render_detail(db, call, row))
                 for row in page.rows
             ]
         return {"hypervisors": rendered} | self._link(call, page)
@@ -376,7 +377,7 @@ class Hypervisors:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
         async with self._database.read() as db:
-            body = await self._full(db, call, await self._row(db, call))
+            body = await self._render_detail(db, call, await self._row(db, call))
             return {"hypervisor": await self._with_servers(db, call, body)}
 
     async def uptime(self, call: ApiRequest) -> dict[str, Any]:
@@ -386,7 +387,7 @@ class Hypervisors:
             row = await self._row(db, call)
         if not hosts.is_alive(self._service, row):
             raise bad_request("The host is down.")
-        return {"hypervisor": {**self._brief(call, row), "uptime": ""}}
+        return {"hypervisor": {**self._render_summary(call, row), "uptime": ""}}
 
     async def statistics(self, call: ApiRequest) -> dict[str, Any]:
         """Return capacity and usage totals over all hypervisors."""
@@ -408,7 +409,7 @@ class Hypervisors:
         call.allow()
         async with self._database.read() as db:
             host_rows = await self._matching(db, call)
-        return {"hypervisors": [self._brief(call, row) for row in host_rows]}
+        return {"hypervisors": [self._render_summary(call, row) for row in host_rows]}
 
     async def servers(self, call: ApiRequest) -> dict[str, Any]:
         """List the hypervisors whose names contain a substring, with their servers."""
@@ -416,7 +417,7 @@ class Hypervisors:
         rendered = []
         async with self._database.read() as db:
             for row in await self._matching(db, call):
-                body = self._brief(call, row)
+                body = self._render_summary(call, row)
                 server_rows = await servers.list_on_host(db, row["name"])
                 if server_rows:
                     body["servers"] = [

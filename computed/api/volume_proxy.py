@@ -109,7 +109,9 @@ class VolumeProxy:
                 Route("GET", f"{pins}/detail", f"{snapshots}:detail", self.snapshots),
                 Route("POST", pins, f"{snapshots}:create", self.create_snapshot, 200, SNAPSHOT),
                 Route("GET", f"{pins}/{{name}}", f"{snapshots}:show", self.snapshot),
-                Route("DELETE", f"{pins}/{{name}}", f"{snapshots}:delete", self.drop, 202),
+                Route(
+                    "DELETE", f"{pins}/{{name}}", f"{snapshots}:delete", self.delete_snapshot, 202
+                ),
             ],
             until=UNTIL,
         )
@@ -190,6 +192,6 @@ class VolumeProxy:
         response_body = await self._forward(call, "POST", "/snapshots", {"snapshot": body})
         return {"snapshot": render_snapshot(response_body["snapshot"])}
 
-    async def drop(self, call: ApiRequest) -> None:
+    async def delete_snapshot(self, call: ApiRequest) -> None:
         """Delete a snapshot."""
         await self._forward(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")

@@ -42,7 +42,7 @@ ZERO_DISK = (
 class CreateRequest(NamedTuple):
     """A validated server-create request with its references resolved."""
 
-    given: Row
+    fields: Row
     flavor: Row
     image: Image | None
     origin: Row
@@ -52,8 +52,8 @@ class CreateRequest(NamedTuple):
     zone: str
     host: str
     hints: Row
-    least: int
-    most: int
+    min_count: int
+    max_count: int
 
 
 def counts_of(fields: Row) -> tuple[int, int]:
@@ -187,12 +187,12 @@ async def create(
     Raises:
         Fault: 400 for an invalid request, or 403 for an exceeded quota. Nothing is written then.
     """
-    fields, identity = resolved.given, call.identity
+    fields, identity = resolved.fields, call.identity
     flavor = await flavors.get(db, resolved.flavor["id"])
     keypair = await get_keypair(db, call, fields.get("key_name"))
-    group = await get_server_group(db, call, resolved.hints, resolved.most)
+    group = await get_server_group(db, call, resolved.hints, resolved.max_count)
     await check_items(db, identity.project_id, fields)
-    count = resolved.most
+    count = resolved.max_count
     await quotas.check(
         db,
         identity.project_id,
@@ -247,7 +247,7 @@ def server_row(
     service: Service, call: ApiRequest, resolved: CreateRequest, *, name: str, keypair: Row | None
 ) -> Row:
     """Return the initial row of a server that is about to be built."""
-    fields, identity, now_us = resolved.given, call.identity, service.now_us()
+    fields, identity, now_us = resolved.fields, call.identity, service.now_us()
     server_id = service.new_id()
     hints = dict(resolved.hints)
     return {
@@ -333,7 +333,7 @@ async def _insert_server(
     else:
         changes = {"host": verdict.host.name, "availability_zone": verdict.host.zone}
         # In a multi-create, each server claims its devices later, in its own transaction.
-        if resolved.most == 1:
+        if resolved.max_count == 1:
             failure = await _claim(db, service, {**row, **changes})
     if failure:
         changes = {

@@ -74,7 +74,7 @@ async def get_interfaces(db: Connection, service: Service, *server_ids: str) -> 
 
 def notify_host(db: Connection, service: Service, host: str | None) -> None:
     """Wake a host's long poll for its desired state after this transaction commits."""
-    after_commit(db, f"host {host}", partial(service.wanted.wake, host))
+    after_commit(db, f"host {host}", partial(service.desired_state_changed.wake, host))
 
 
 async def change(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
@@ -87,21 +87,21 @@ async def change(db: Connection, service: Service, server_id: str, **columns: An
     notify_host(db, service, host)
 
 
-def power_request_columns(row: Row, power: str, order: str = "", argument: str = "") -> Row:
+def power_request_columns(row: Row, power: str, command: str = "", argument: str = "") -> Row:
     """Return the columns that set a server's desired power state.
 
-    Pass `order` for an action that must run even if that state is already reached. This function is
-    pure.
+    Pass `command` for an action that must run even if that state is already reached. This function
+    is pure.
     """
     columns: Row = {"power": power}
-    # The host remembers completed orders even if this database was restored from an older backup.
+    # The host remembers completed commands even if this database was restored from an older backup.
     number = max(row["command_number"], row["observed_command"])
     pending = [entry for entry in row["commands"] if entry["id"] > row["observed_command"]]
-    if power != row["power"]:  # Cancel orders that were meant for a different power state.
+    if power != row["power"]:  # Cancel commands that were meant for a different power state.
         pending = [entry for entry in pending if entry["kind"] == "resize_disk"]
-    if order:
+    if command:
         number += 1
-        pending.append({"id": number, "kind": order, "argument": argument})
+        pending.append({"id": number, "kind": command, "argument": argument})
     return {**columns, "commands": pending, "command_number": number}
 
 

@@ -27,7 +27,7 @@ async def store(db: Connection, service: Service, server: Row, **passwords: str)
         return
     stored = dict(server.get("drive_secrets") or {})
     for name, value in {**passwords, "seed": service.env.random_bytes(32).hex()}.items():
-        sealed = service.vault.seal(_vault_name(server, name), value)
+        sealed = service.vault.encrypt(_vault_name(server, name), value)
         stored[name] = base64.b64encode(sealed).decode()
     await servers.change(db, service, server["id"], drive_secrets=stored)
 
@@ -37,7 +37,7 @@ def decrypt(service: Service, server: Row) -> dict[str, str]:
     secrets = {}
     for name, text in (server["drive_secrets"] or {}).items():
         try:
-            secrets[name] = service.vault.open(_vault_name(server, name), base64.b64decode(text))
+            secrets[name] = service.vault.decrypt(_vault_name(server, name), base64.b64decode(text))
         except (Corrupt, ValueError) as error:
             log.warning("the config drive of server %s omits %s: %s", server["id"], name, error)
     return secrets

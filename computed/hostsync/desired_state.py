@@ -16,12 +16,12 @@ import msgspec
 from computed.contract import (
     ABSENT,
     STOPPED,
+    Command,
     DesiredHostState,
     DesiredServer,
     Disk,
     Domain,
     Interface,
-    Order,
 )
 from computed.db import servers
 from computed.guest import drive_secrets, image_properties, metadata
@@ -136,15 +136,16 @@ def desired_server(facts: MetadataInputs) -> DesiredServer:
     # Keep the guest stopped, because it would not retry after finding no boot disk.
     if lacks_root(facts):
         return DesiredServer(server["id"], domain_of(facts), STOPPED, stop_s=0)
-    orders = tuple(
-        Order(order["id"], order["kind"], order.get("argument", "")) for order in server["commands"]
+    commands = tuple(
+        Command(command["id"], command["kind"], command.get("argument", ""))
+        for command in server["commands"]
     )
     hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
     return DesiredServer(
         server["id"],
         domain_of(facts),
         server["power"],
-        orders,
+        commands,
         stop_s=0 if hard else image_properties.stop_s(server),
     )
 
@@ -188,12 +189,14 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
 
 
 def without_completed_commands(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
-    """Return a server's desired state without its completed orders.
+    """Return a server's desired state without its completed commands.
 
-    A host that has lost its order log would otherwise repeat them.
+    A host that has lost its command log would otherwise repeat them.
     """
-    left = tuple(order for order in desired.orders if order.id > done.get(desired.server_id, 0))
-    return desired if left == desired.orders else msgspec.structs.replace(desired, orders=left)
+    left = tuple(
+        command for command in desired.commands if command.id > done.get(desired.server_id, 0)
+    )
+    return desired if left == desired.commands else msgspec.structs.replace(desired, commands=left)
 
 
 async def prepare_to_send(service: Service, host: str) -> DesiredHostState:

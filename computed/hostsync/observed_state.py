@@ -25,7 +25,7 @@ def observed_columns(observed: Observed) -> Row:
     """Return the server columns that store an observation."""
     return {
         "observed_power": observed.power,
-        "observed_command": observed.order_done,
+        "observed_command": observed.command_done,
         "observed": {"disks": list(observed.disks), "interfaces": list(observed.interfaces)},
         "observed_fault": observed.fault[:FAULT_CHARS],
         "observed_vnc": observed.vnc_port,
@@ -35,7 +35,7 @@ def observed_columns(observed: Observed) -> Row:
 def guest_shutdown_columns(row: Row) -> Row:
     """Return the columns that mark an idle server stopped after a guest shutdown.
 
-    Return an empty dict if a task or order is pending or the guest did not shut down.
+    Return an empty dict if a task or command is pending or the guest did not shut down.
     """
     if row["task_state"] or row["vm_state"] != states.ACTIVE or row["power"] != RUNNING:
         return {}
@@ -52,7 +52,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
     await _reconcile_sent_state(db, service, host_row, report, {row["id"] for row in server_rows})
     for row in server_rows:
         observed = observed_by_id.get(row["id"]) or Observed(
-            row["id"], ABSENT, order_done=row["observed_command"]
+            row["id"], ABSENT, command_done=row["observed_command"]
         )
         columns = observed_columns(observed)
         columns["observed_command"] = max(columns["observed_command"], row["observed_command"])
@@ -104,7 +104,7 @@ async def is_due(db: Connection, service: Service, host: str, report: HostReport
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
     for server_row in await servers.list_on_host(db, host):
         observed = observed_by_id.get(server_row["id"]) or Observed(
-            server_row["id"], ABSENT, order_done=server_row["observed_command"]
+            server_row["id"], ABSENT, command_done=server_row["observed_command"]
         )
         if any(server_row[name] != value for name, value in observed_columns(observed).items()):
             return True

@@ -105,7 +105,7 @@ async def delete(service: Service, work: Row) -> Finish:
     await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
-        await finish_delete(db, service, row, job.asked.get("action_id", ""))
+        await finish_delete(db, service, row, job.parameters.get("action_id", ""))
 
     return finish
 
@@ -143,7 +143,7 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
     """Put the server in ERROR, from which the delete can be retried."""
     job = ServerJob(service, work)
     await servers.record_action_finish(
-        db, service, job.asked.get("action_id", ""), host=None, error=reason
+        db, service, job.parameters.get("action_id", ""), host=None, error=reason
     )
     await servers.change(
         db,

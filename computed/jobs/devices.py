@@ -127,7 +127,7 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
             )
         if volume.status not in {"creating", "downloading", "extending"}:
             return volume
-        await job.patience(attempt)
+        await job.back_off(attempt)
     raise retry_error(f"volume {volume_id} is not ready yet")
 
 
@@ -221,7 +221,7 @@ async def connect_disks(job: ServerJob, host: str, then: TransactionCallback | N
     The callback `then` runs in the transaction that records the connections.
     """
     exports = []
-    for disk in await job.staying_disks():
+    for disk in await job.remaining_disks():
         if disk["source"] != "replaced" and needs_export(disk):
             ready_disk = await ensure_volume(job, disk)
             name = device_name(ready_disk)

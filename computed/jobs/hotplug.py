@@ -21,7 +21,9 @@ SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
 
 async def _find_device(job: ServerJob, kind: str) -> Row | None:
     device_rows = await (job.disks() if kind == "disk" else job.nics())
-    return next((device for device in device_rows if device["id"] == job.asked["part_id"]), None)
+    return next(
+        (device for device in device_rows if device["id"] == job.parameters["part_id"]), None
+    )
 
 
 async def _no_op(db: Connection) -> None:
@@ -33,7 +35,7 @@ def success_callback(job: ServerJob, row: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         await servers.record_action_finish(
-            db, job.service, job.asked["action_id"], host=row["host"]
+            db, job.service, job.parameters["action_id"], host=row["host"]
         )
 
     return finish
@@ -82,8 +84,12 @@ async def attach_disk(service: Service, work: Row) -> Finish:
 async def on_attach_disk_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record the failure and add a job that releases the volume."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
-    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["part_id"])
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
+    await servers.add_followup_job(
+        db, service, work, "disk.drop", disk_id=job.parameters["part_id"]
+    )
 
 
 async def detach_disk(service: Service, work: Row) -> Finish:
@@ -105,7 +111,9 @@ async def detach_disk(service: Service, work: Row) -> Finish:
 async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record why the detach failed; the user may request it again."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
 
 
 async def attach_nic(service: Service, work: Row) -> Finish:
@@ -125,8 +133,10 @@ async def attach_nic(service: Service, work: Row) -> Finish:
 async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record the failure and add a job that releases the port."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
-    again = {"part_id": job.asked["part_id"], "action_id": ""}
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
+    again = {"part_id": job.parameters["part_id"], "action_id": ""}
     await servers.add_followup_job(db, service, work, "nic.detach", **again)
 
 
@@ -153,7 +163,7 @@ async def grow_disk(service: Service, work: Row) -> Finish:
     """Wait until the guest has been notified that a volume has grown."""
     job = ServerJob(service, work)
     row = await job.server()
-    number = job.asked["number"]
+    number = job.parameters["number"]
     if row["host"] and row["present"] and row["power"] == "running":
         # A guest that is paused or suspended meanwhile is notified when it resumes.
         await job.until(

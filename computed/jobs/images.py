@@ -37,23 +37,23 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
     owner = devices.owner_of(service, await job.server(), root)
 
     async def take() -> None:
-        if "snapshot_id" not in job.asked:
+        if "snapshot_id" not in job.parameters:
             async with job.writing() as db:
                 snapshot = await service.volumes.snapshot_create(
                     db, owner, root["volume_id"], SNAPSHOT_NAME + image_id
                 )
-                await job.remember(db, snapshot_id=snapshot.id)
-        await wait_for_snapshots(job, owner, [job.asked["snapshot_id"]])
+                await job.save_progress(db, snapshot_id=snapshot.id)
+        await wait_for_snapshots(job, owner, [job.parameters["snapshot_id"]])
 
-    if not job.asked.get("filled"):
-        await quiesce.take_snapshots(job, take, started="snapshot_id" in job.asked)
+    if not job.parameters.get("filled"):
+        await quiesce.take_snapshots(job, take, started="snapshot_id" in job.parameters)
         async with job.writing() as db:
-            snapshot = await service.volumes.snapshot(db, owner, job.asked["snapshot_id"])
+            snapshot = await service.volumes.snapshot(db, owner, job.parameters["snapshot_id"])
             await service.images.fill(db, image_id, snapshot.location)
-            await job.remember(db, filled=True)
+            await job.save_progress(db, filled=True)
     await _wait_until_active(job, image_id)
     async with job.writing() as db:
-        await service.volumes.snapshot_delete(db, owner, job.asked["snapshot_id"])
+        await service.volumes.snapshot_delete(db, owner, job.parameters["snapshot_id"])
 
 
 async def wait_for_snapshots(
@@ -69,7 +69,7 @@ async def wait_for_snapshots(
             if snapshot.status == "available":
                 break
             await job.server()
-            await job.patience(attempt)
+            await job.back_off(attempt)
 
 
 async def _wait_until_active(job: ServerJob, image_id: str) -> None:
@@ -85,15 +85,15 @@ async def _wait_until_active(job: ServerJob, image_id: str) -> None:
         if image.status == "killed":
             raise Refused("NoImage", "the image could not be created")
         await job.server()
-        await job.patience(attempt)
+        await job.back_off(attempt)
 
 
 async def create(service: Service, work: Row) -> Finish:
     """Create an image of a server without stopping it."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
-    await fill_image(job, job.asked["image_id"])
-    rota = job.asked.get("backup")
+    await fill_image(job, job.parameters["image_id"])
+    rota = job.parameters.get("backup")
 
     async def finish(db: Connection) -> None:
         if rota is not None:
@@ -172,18 +172,18 @@ async def create_volume_backed_image(service: Service, work: Row) -> Finish:
     await job.change(task_state="image_pending_upload")
 
     async def take() -> None:
-        if job.asked.get("quiesce"):  # The request deferred the snapshots until the freeze.
+        if job.parameters.get("quiesce"):  # The request deferred the snapshots until the freeze.
             async with job.writing() as db:
-                await service.volumes.snapshots_start(db, job.asked["snapshot_ids"])
-                await job.remember(db, started=True)
-        await wait_for_snapshots(job, service.context(), job.asked["snapshot_ids"])
+                await service.volumes.snapshots_start(db, job.parameters["snapshot_ids"])
+                await job.save_progress(db, started=True)
+        await wait_for_snapshots(job, service.context(), job.parameters["snapshot_ids"])
 
-    await quiesce.take_snapshots(job, take, started=job.asked.get("started", False))
+    await quiesce.take_snapshots(job, take, started=job.parameters.get("started", False))
 
     async def finish(db: Connection) -> None:
         row = await rows.by_id(db, servers.TABLE, job.server_id)
         try:
-            await service.images.fill_empty(db, job.asked["image_id"])
+            await service.images.fill_empty(db, job.parameters["image_id"])
         except NotFound:  # The image was deleted meanwhile; the user keeps its snapshots.
             await finish_action(
                 job, db, (row or {})["vm_state"], error="the image no longer exists"
@@ -221,7 +221,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is not None:
         await finish_action(job, db, row["vm_state"], error=reason)
-    await delete_unfinished_image(db, service, job.asked)
+    await delete_unfinished_image(db, service, job.parameters)
 
 
 async def cancel_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:

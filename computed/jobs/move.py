@@ -41,7 +41,7 @@ async def define_on_host(job: ServerJob, host: str) -> None:
 async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None:
     """Run `define_on_host`, then wait until the guest is on or off as requested."""
     await define_on_host(job, host)
-    await (job.on() if power_on else job.off())
+    await (job.power_on() if power_on else job.power_off())
     await devices.complete_disks(job)
 
 
@@ -51,11 +51,11 @@ async def resize(service: Service, work: Row) -> Finish:
     Both claims are kept until the resize is confirmed or reverted.
     """
     job = ServerJob(service, work)
-    params = job.asked
+    params = job.parameters
     row = await job.server()
     if row["flavor"] != params["flavor"] or row["host"] != params["host"]:
         await job.change(task_state="resize_migrating")
-        await job.off()
+        await job.power_off()
         await devices.resize_local_disks(job, params["flavor"])
         if row["host"] != params["host"]:
             await job.change(present=False)
@@ -103,7 +103,7 @@ async def on_resize_failure(service: Service, db: Connection, work: Row, reason:
     if row is None:
         return
     await _fail_migration(
-        db, service, row, job.asked["migration_id"], moved=bool(row["old_flavor"])
+        db, service, row, job.parameters["migration_id"], moved=bool(row["old_flavor"])
     )
     failure = row["observed_fault"] or reason
     await finish_action(
@@ -142,9 +142,9 @@ async def revert(service: Service, work: Row) -> Finish:
     """Restore the previous flavor and host; disks that have grown keep their size."""
     job = ServerJob(service, work)
     row = await job.server()
-    params = job.asked
+    params = job.parameters
     if row["old_flavor"] is not None:
-        await job.off()
+        await job.power_off()
         if row["host"] != params["host"]:
             await job.change(present=False)
             await job.until_gone()
@@ -188,8 +188,8 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     failure = (row or {}).get("observed_fault") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
-    if job.asked.get("migration_id"):
-        await _set_migration_status(db, service, job.asked["migration_id"], "error")
+    if job.parameters.get("migration_id"):
+        await _set_migration_status(db, service, job.parameters["migration_id"], "error")
 
 
 async def evacuate(service: Service, work: Row) -> Finish:
@@ -199,7 +199,7 @@ async def evacuate(service: Service, work: Row) -> Finish:
     back.
     """
     job = ServerJob(service, work)
-    params = job.asked
+    params = job.parameters
     await bring_up_on_host(job, params["host"], power_on=params["power_on"])
     end = states.ACTIVE if params["power_on"] else states.STOPPED
 
@@ -218,10 +218,10 @@ async def shelve(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     row = await job.server()
     if row["present"] or row["task_state"] != "shelving_offloading":
-        await job.off()
-        if job.asked.get("image_id"):
+        await job.power_off()
+        if job.parameters.get("image_id"):
             await job.change(task_state="shelving_image_uploading")
-            await fill_image(job, job.asked["image_id"])
+            await fill_image(job, job.parameters["image_id"])
         await job.change(task_state="shelving_offloading", present=False)
     await job.until_gone()
     for disk in await job.disks():
@@ -260,8 +260,8 @@ async def unshelve(service: Service, work: Row) -> Finish:
     await bring_up_on_host(job, row["host"], power_on=True)
 
     async def finish(db: Connection) -> None:
-        if job.asked.get("image_id"):
-            await service.images.delete(db, job.asked["image_id"])
+        if job.parameters.get("image_id"):
+            await service.images.delete(db, job.parameters["image_id"])
         columns: Row = {"hints": without_image(row), "power": RUNNING}
         await finish_action(job, db, states.ACTIVE, launched_us=service.now_us(), **columns)
 

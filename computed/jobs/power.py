@@ -27,7 +27,7 @@ VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: s
 async def power(service: Service, work: Row) -> Finish:
     """Wait until the host reports the requested power state."""
     job = ServerJob(service, work)
-    goal, number = job.asked["power"], job.asked["number"]
+    goal, number = job.parameters["power"], job.parameters["number"]
     row = await job.server()
     if goal == RUNNING and not await has_all_devices(job, row):
         await bring_up_on_host(job, row["host"], power_on=True)
@@ -64,10 +64,10 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
 
     An action that failed partway may have left disks unconnected.
     """
-    disks = [disk for disk in await job.staying_disks() if disk["source"] != "replaced"]
+    disks = [disk for disk in await job.remaining_disks() if disk["source"] != "replaced"]
     served = [disk["attachment_id"] for disk in disks if disk["connection"]]
     async with job.service.database.read() as db:
-        lost = await job.service.volumes.without_way(db, served)
+        lost = await job.service.volumes.attachments_without_export(db, served)
     for disk in disks:
         if disk["attachment_id"] in lost:
             # Keep the disk in the desired state, or the host would start the guest without it.
@@ -76,7 +76,7 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """Adopt the power state that the host reports, and cancel pending orders."""
+    """Adopt the power state that the host reports, and cancel pending commands."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:

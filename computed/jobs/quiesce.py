@@ -49,7 +49,7 @@ async def take_snapshots(
     Raises:
         Refused: The image requires quiescing and the guest was not frozen throughout.
     """
-    if not job.asked.get("quiesce"):
+    if not job.parameters.get("quiesce"):
         await take()
         return
     server, lease_id = await job.server(), job.work["id"]
@@ -65,7 +65,7 @@ async def take_snapshots(
     if problem:
         _not_quiesced(server, problem)
     async with job.writing() as db:
-        await job.remember(db, quiesce=False)
+        await job.save_progress(db, quiesce=False)
 
 
 async def _thaw(job: ServerJob, host: str, lease_id: str) -> str:

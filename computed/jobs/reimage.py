@@ -26,16 +26,16 @@ async def rebuild(service: Service, work: Row) -> Finish:
     """Stop the guest, detach and reimage its root volume, then restore its state."""
     job = ServerJob(service, work)
     row = await job.server()
-    await job.off()
-    if job.asked["image_id"] and row["progress"] < IMAGED:
+    await job.power_off()
+    if job.parameters["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
-        await _reimage_root_volume(job, job.asked["image_id"])
+        await _reimage_root_volume(job, job.parameters["image_id"])
         async with job.writing() as db:
-            await devices.follow_volume(db, service, job.server_id, job.asked)
+            await devices.follow_volume(db, service, job.server_id, job.parameters)
             spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
             await servers.change(db, service, job.server_id, **spawning)
-    await bring_up_on_host(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
-    end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
+    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
+    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
@@ -55,7 +55,7 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
         Refused: The volume cannot be reimaged.
     """
     disk = await _root(job)
-    if "contents_id" not in job.asked:
+    if "contents_id" not in job.parameters:
         await job.change_disk(disk["id"], connection=None)
         await job.until(partial(lacks_disk, disk["attachment_id"]))
         await devices.disconnect_disk(job, disk)
@@ -67,8 +67,8 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
             promised = await job.service.volumes.reimage(
                 db, service_context, disk["volume_id"], image_id
             )
-            await job.remember(db, contents_id=promised)
-    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.asked[
+            await job.save_progress(db, contents_id=promised)
+    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.parameters[
         "contents_id"
     ]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be reimaged")

@@ -20,15 +20,15 @@ async def rescue(service: Service, work: Row) -> Finish:
     """Boot the server from a rescue disk, with its own disks also attached."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk_id = job.asked["disk_id"]
+    disk_id = job.parameters["disk_id"]
     # Otherwise the guest would first boot from the disk that needs rescuing.
     if not row["present"]:
-        await job.off()
+        await job.power_off()
     await define_on_host(job, row["host"])
     if row["rescue"] is None:
-        await job.off()
+        await job.power_off()
         await job.change(rescue={"disk_id": disk_id})
-    await job.on()
+    await job.power_on()
     await devices.complete_disks(job)
 
     async def finish(db: Connection) -> None:
@@ -44,7 +44,9 @@ async def on_rescue_failure(service: Service, db: Connection, work: Row, reason:
     await finish_action(
         job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED
     )
-    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["disk_id"])
+    await servers.add_followup_job(
+        db, service, work, "disk.drop", disk_id=job.parameters["disk_id"]
+    )
 
 
 async def unrescue(service: Service, work: Row) -> Finish:
@@ -52,9 +54,9 @@ async def unrescue(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     row = await job.server()
     if row["rescue"] is not None:
-        await job.off()
+        await job.power_off()
         await job.change(rescue=None)
-    await job.on()
+    await job.power_on()
     for disk in await job.disks():
         if disk["source"] == "rescue":
             await devices.drop_disk(job, disk, with_volume=True)
@@ -77,22 +79,22 @@ async def rebuild(service: Service, work: Row) -> Finish:
     """Replace the root disk with a new clone of an image, keeping other devices."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk_id = job.asked["disk_id"]
+    disk_id = job.parameters["disk_id"]
     fresh = next(
         (server_disk for server_disk in await job.disks() if server_disk["id"] == disk_id), None
     )
     if fresh is not None and fresh["boot_index"] != 0:
         ready_disk = await devices.ensure_volume(job, fresh)
         await job.change(task_state="rebuild_spawning")
-        await job.off()
+        await job.power_off()
         now = await _row(job, disk_id)
         now["size_gb"] = ready_disk["size_gb"]
         await devices.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
-    await bring_up_on_host(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
+    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await devices.drop_disk(job, disk, with_volume=True)
-    end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
+    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
@@ -127,10 +129,10 @@ async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason
     fault = fault_of(service, f"The server could not be rebuilt: {reason}")
     await finish_action(job, db, states.ERROR, error=reason, fault=fault)
     for disk in await servers.get_disks(db, job.server_id):
-        fresh = disk["id"] == job.asked["disk_id"] and disk["boot_index"] != 0
+        fresh = disk["id"] == job.parameters["disk_id"] and disk["boot_index"] != 0
         # Restore the image attributes, which must match the disk that the guest boots from.
         if fresh:
-            await servers.change(db, service, job.server_id, **job.asked.get("before", {}))
+            await servers.change(db, service, job.server_id, **job.parameters.get("before", {}))
         if fresh or disk["source"] == "replaced":
             await servers.add_followup_job(db, service, work, "disk.drop", disk_id=disk["id"])
 
@@ -162,7 +164,7 @@ async def drop(service: Service, work: Row) -> Finish:
     """Unplug and release one disk."""
     job = ServerJob(service, work)
     for disk in await job.disks():
-        if disk["id"] == job.asked["disk_id"]:
+        if disk["id"] == job.parameters["disk_id"]:
             await job.change_disk(disk["id"], connection=None)
             await job.until(partial(lacks_disk, disk["attachment_id"]), or_silent=True)
             # Keep a volume that the user supplied, even if it was marked for deletion with the

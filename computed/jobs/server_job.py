@@ -38,12 +38,12 @@ class ServerJob:
         self.service = service
         self.work = work
         self.server_id: str = work["subject_id"]
-        self.asked: Row = work["parameters"]
+        self.parameters: Row = work["parameters"]
 
     async def server(self) -> Row:
         """Return the current server row; raise Refused if it is deleted or deleting."""
         async with self.service.database.read() as db:
-            return await self._living(db)
+            return await self._get_undeleted_server(db)
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[Connection]:
@@ -53,11 +53,11 @@ class ServerJob:
             Refused: The server is deleted or being deleted.
         """
         async with self.service.database.write() as db:
-            row = await self._living(db)
+            row = await self._get_undeleted_server(db)
             yield db
-        self.service.wanted.wake(row["host"])
+        self.service.desired_state_changed.wake(row["host"])
 
-    async def _living(self, db: Connection) -> Row:
+    async def _get_undeleted_server(self, db: Connection) -> Row:
         row = await rows.by_id(db, servers.TABLE, self.server_id)
         if row is None or row["deleted_us"]:
             raise Refused("Gone", "the server no longer exists")
@@ -65,17 +65,17 @@ class ServerJob:
             raise Refused("Going", "the server is being deleted")
         return row
 
-    async def remember(self, db: Connection, **parameters: Any) -> None:
+    async def save_progress(self, db: Connection, **parameters: Any) -> None:
         """Store progress in the job's parameters so that later attempts can read it."""
-        self.asked = {**self.asked, **parameters}
-        await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.asked})
+        self.parameters = {**self.parameters, **parameters}
+        await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.parameters})
 
     async def disks(self) -> list[Row]:
         """Return the server's disk rows."""
         async with self.service.database.read() as db:
             return await servers.get_disks(db, self.server_id)
 
-    async def staying_disks(self) -> list[Row]:
+    async def remaining_disks(self) -> list[Row]:
         """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
             leaving = await servers.detaching_disk_ids(db, self.server_id)
@@ -105,14 +105,14 @@ class ServerJob:
         async with self.writing() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
-    async def request_power_state(self, power: str, order: str = "") -> Row:
+    async def request_power_state(self, power: str, command: str = "") -> Row:
         """Set the desired power state and return the updated server row.
 
-        Orders that other jobs added meanwhile are preserved.
+        Commands that other jobs added meanwhile are preserved.
         """
         async with self.writing() as db:
             row = await servers.get(db, self.server_id)
-            columns = servers.power_request_columns(row, power, order)
+            columns = servers.power_request_columns(row, power, command)
             await servers.change(db, self.service, self.server_id, **columns)
         return {**row, **columns}
 
@@ -141,14 +141,14 @@ class ServerJob:
             if holds(row) or (enough_us and waited_us > enough_us):
                 return row
             if waited_us > SILENT_US:
-                silence = await self._silence(row)
+                silence = await self._overdue_message(row)
                 if silence and or_silent:
                     return row
                 if silence:
                     raise Refused("Silent", silence)
             await feed.wait(WAIT_S, mark)
 
-    async def _silence(self, row: Row) -> str:
+    async def _overdue_message(self, row: Row) -> str:
         """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
@@ -157,19 +157,19 @@ class ServerJob:
         late = silent_us > SILENT_US
         return f"host {row['host']} has not reported for {seconds} s" if late else ""
 
-    async def off(self) -> Row:
+    async def power_off(self) -> Row:
         """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
             await self.request_power_state("stopped")
         return await self.until(is_off)
 
-    async def on(self) -> Row:
+    async def power_on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
         number = row["command_number"]
         return await self.until(lambda server_row: is_on(server_row, number))
 
-    async def patience(self, attempt: int) -> None:
+    async def back_off(self, attempt: int) -> None:
         """Sleep with exponential backoff while polling another service."""
         pause_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
         await self.service.reported.of(self.server_id).wait(pause_s)
@@ -186,7 +186,7 @@ def is_off(row: Row) -> bool:
 
 
 def is_on(row: Row, number: int) -> bool:
-    """Return True if the guest is running and order `number` has been completed."""
+    """Return True if the guest is running and command `number` has been completed."""
     return bool(row["observed_power"] == "running" and row["observed_command"] >= number)
 
 
@@ -202,7 +202,7 @@ async def finish_action(
     if row is None:
         return False
     await servers.record_action_finish(
-        db, job.service, job.asked.get("action_id", ""), host=row["host"], error=error
+        db, job.service, job.parameters.get("action_id", ""), host=row["host"], error=error
     )
     if row["deleted_us"] or row["task_state"] == "deleting":
         return False

@@ -21,7 +21,7 @@ class ProviderSummary(NamedTuple):
     id: str
     root_id: str
     parent_id: str | None
-    stocks: Mapping[str, Inventory]
+    inventories: Mapping[str, Inventory]
     min_units: Mapping[str, int]
     step_sizes: Mapping[str, int]
     traits: frozenset[str]
@@ -54,7 +54,7 @@ class Candidate(NamedTuple):
 
 def can_allocate(offer: ProviderSummary, name: str, amount: int) -> bool:
     """Return True if a provider can allocate `amount` of the resource class `name`."""
-    stock = offer.stocks.get(name)
+    stock = offer.inventories.get(name)
     if stock is None or amount > stock.free:
         return False
     step, least = offer.step_sizes.get(name, 1), offer.min_units.get(name, 1)

@@ -79,7 +79,7 @@ class Allocations:
         provider_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(list(ids))))
         return {row["id"]: row["generation"] for row in provider_rows}
 
-    def _wanted(self, call: ApiRequest, fields: Row) -> dict[str, dict[str, int]]:
+    def _parse_allocations(self, call: ApiRequest, fields: Row) -> dict[str, dict[str, int]]:
         """Parse amounts by provider in the microversion's format, or raise Fault 400."""
         raw_allocations = fields.get("allocations")
         if call.microversion < (1, 12):
@@ -114,7 +114,7 @@ class Allocations:
             Fault: 400 for invalid input, or 409 for a stale generation or insufficient capacity.
         """
         version = call.microversion
-        desired = self._wanted(call, fields)
+        desired = self._parse_allocations(call, fields)
         ObjectSchema(CONSUMER)(fields, "")
         consumer = await rows.by_id(db, tables.consumer, name)
         if version >= (1, 8) and not {"project_id", "user_id"} <= fields.keys():
@@ -134,7 +134,7 @@ class Allocations:
                 )
             for resource, amount in resources.items():
                 more = amount - current.get(provider_id, {}).get(resource, 0)
-                stock = offer.stocks.get(resource)
+                stock = offer.inventories.get(resource)
                 if stock is None or more > stock.free or amount > stock.max_unit:
                     raise Fault(
                         409,
@@ -225,7 +225,7 @@ class Allocations:
                 "capacity": int((stock.total - stock.reserved) * stock.ratio),
                 "used": stock.used,
             }
-            for name, stock in offer.stocks.items()
+            for name, stock in offer.inventories.items()
             if call.microversion >= (1, 27) or name in requested_classes
         }
         body: dict[str, Any] = {"resources": resources}

@@ -39,11 +39,13 @@ class Names:
             Route("POST", top, f"{rule}:create", self.add_class, 201, new, (1, 2)),
             Route("GET", single, f"{rule}:show", self.show_class, since=(1, 2)),
             Route("PUT", single, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
-            Route("DELETE", single, f"{rule}:delete", self.drop_class, 204, since=(1, 2)),
+            Route("DELETE", single, f"{rule}:delete", self.delete_class, 204, since=(1, 2)),
             Route("GET", traits, f"{trait_rule}:list", self.traits, since=(1, 6)),
             Route("GET", trait_path, f"{trait_rule}:show", self.check_trait, 204, since=(1, 6)),
             Route("PUT", trait_path, f"{trait_rule}:update", self.ensure_trait, 201, since=(1, 6)),
-            Route("DELETE", trait_path, f"{trait_rule}:delete", self.drop_trait, 204, since=(1, 6)),
+            Route(
+                "DELETE", trait_path, f"{trait_rule}:delete", self.delete_trait, 204, since=(1, 6)
+            ),
         ]
 
     async def _all(self, db: Connection, table: sa.Table, standard: Sequence[str]) -> Sequence[str]:
@@ -104,7 +106,7 @@ class Names:
             None, 201 if new else 204, (("Location", call.url("resource_classes", name)),)
         )
 
-    async def drop_class(self, call: ApiRequest) -> None:
+    async def delete_class(self, call: ApiRequest) -> None:
         """Delete a custom resource class that no inventory uses."""
         call.allow()
         name, inventory_table = call.variables["name"], tables.inventory
@@ -154,7 +156,7 @@ class Names:
         new = await self._ensure(tables.trait, name)
         return ApiResponse(None, 201 if new else 204, (("Location", call.url("traits", name)),))
 
-    async def drop_trait(self, call: ApiRequest) -> None:
+    async def delete_trait(self, call: ApiRequest) -> None:
         """Delete a custom trait that no provider has."""
         call.allow()
         name, provider_traits, table = call.variables["name"], tables.provider_trait, tables.trait

@@ -398,7 +398,9 @@ class Providers:
             "resource_provider_generation": generation,
         }
 
-    async def _one(self, call: ApiRequest, name: str, *, new: bool) -> dict[str, Any]:
+    async def _put_single_inventory(
+        self, call: ApiRequest, name: str, *, new: bool
+    ) -> dict[str, Any]:
         fields = {key: value for key, value in call.body.items() if key in INVENTORY}
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -418,11 +420,11 @@ class Providers:
 
     async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """Add an inventory of one resource class."""
-        return await self._one(call, call.body["resource_class"], new=True)
+        return await self._put_single_inventory(call, call.body["resource_class"], new=True)
 
     async def set_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """Update the inventory of one resource class."""
-        return await self._one(call, call.variables["class_name"], new=False)
+        return await self._put_single_inventory(call, call.variables["class_name"], new=False)
 
     async def remove_inventory(self, call: ApiRequest) -> None:
         """Remove the inventory of one resource class."""

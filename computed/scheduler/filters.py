@@ -41,11 +41,11 @@ class HostView(NamedTuple):
     zone: str
     alive: bool
     enabled: bool
-    stocks: Mapping[str, Inventory]
+    inventories: Mapping[str, Inventory]
     traits: frozenset[str] = frozenset()
     aggregates: tuple[Mapping[str, str], ...] = ()  # The metadata of each aggregate.
     hypervisor_type: str = ""
-    why_disabled: str = ""
+    disabled_reason: str = ""
 
 
 class RequestSpec(NamedTuple):
@@ -60,7 +60,7 @@ class RequestSpec(NamedTuple):
     image: Mapping[str, str] = {}
     policy: str = ""
     group_hosts: Mapping[str, int] = {}  # Number of group members per host.
-    group_most: int = 1  # Maximum members of an anti-affinity group per host.
+    group_max_per_host: int = 1  # Maximum members of an anti-affinity group per host.
     excluded: frozenset[str] = frozenset()
     same_host: frozenset[str] = frozenset()
     different_host: frozenset[str] = frozenset()
@@ -101,7 +101,7 @@ def is_up(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that is disabled or has stopped reporting."""
     del spec
     if not host.enabled:
-        return "it is disabled" + (f" ({host.why_disabled})" if host.why_disabled else "")
+        return "it is disabled" + (f" ({host.disabled_reason})" if host.disabled_reason else "")
     return "" if host.alive else "it is down"
 
 
@@ -120,7 +120,7 @@ def has_capacity(host: HostView, spec: RequestSpec) -> str:
     short: list[str] = []
     for name, unit in UNITS.items():
         requested = spec.resources.get(name, 0)
-        stock = host.stocks.get(name, EMPTY_INVENTORY)
+        stock = host.inventories.get(name, EMPTY_INVENTORY)
         if requested > stock.max_unit:
             short.append(f"{requested} {unit} exceed the host's per-server maximum")
         elif requested > stock.free:
@@ -175,7 +175,7 @@ def satisfies_group_policy(host: HostView, spec: RequestSpec) -> str:
     here = spec.group_hosts.get(host.name, 0)
     if spec.policy == "affinity" and spec.group_hosts and not here:
         return f"the server's affinity group is on {', '.join(sorted(spec.group_hosts))}"
-    if spec.policy == "anti-affinity" and here >= spec.group_most:
+    if spec.policy == "anti-affinity" and here >= spec.group_max_per_host:
         return f"it already runs {here} of the servers in the anti-affinity group"
     return ""
 
@@ -228,7 +228,7 @@ def weight(host: HostView, spec: RequestSpec) -> float:
     """
     score = 0.0
     for name in UNITS:
-        stock = host.stocks.get(name)
+        stock = host.inventories.get(name)
         if stock is not None and stock.total:
             score += stock.free / (stock.total * stock.ratio)
     sign = SOFT.get(spec.policy, 0)

@@ -59,7 +59,9 @@ async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> Request
         if row["host"]:
             members_by_host[row["host"]] = members_by_host.get(row["host"], 0) + 1
     most = int(group["rules"].get("max_server_per_host", 1))
-    return spec._replace(policy=group["policy"], group_hosts=members_by_host, group_most=most)
+    return spec._replace(
+        policy=group["policy"], group_hosts=members_by_host, group_max_per_host=most
+    )
 
 
 async def select_and_claim(

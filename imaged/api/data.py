@@ -22,11 +22,11 @@ CONTENT_RANGE = re.compile(r"bytes (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)")
 
 
 class ByteRange(NamedTuple):
-    """Byte range of an image. `whole` is True if no range was requested."""
+    """Byte range of an image. `is_complete` is True if no range was requested."""
 
     offset: int
     length: int
-    whole: bool
+    is_complete: bool
 
 
 def requested_range(size: int, range_header: str | None, content_range: str | None) -> ByteRange:
@@ -36,7 +36,7 @@ def requested_range(size: int, range_header: str | None, content_range: str | No
     `Content-Range` header.
     """
     if range_header is None and content_range is None:
-        return ByteRange(0, size, whole=True)
+        return ByteRange(0, size, is_complete=True)
     if range_header is not None:
         match = RANGE.fullmatch(range_header.strip())
         if match is None or not (match[1] or match[2]):
@@ -53,7 +53,7 @@ def requested_range(size: int, range_header: str | None, content_range: str | No
         begin, end = int(match[1]), int(match[2]) + 1
     if begin >= end or end > size:
         raise unsatisfiable(size)
-    return ByteRange(begin, end - begin, whole=False)
+    return ByteRange(begin, end - begin, is_complete=False)
 
 
 def unsatisfiable(size: int) -> Fault:
@@ -68,10 +68,10 @@ def unsatisfiable(size: int) -> Fault:
 class Data:
     """Handlers for uploading, staging and downloading image data."""
 
-    def __init__(self, library: Service, contents: Contents, intake: Uploader) -> None:
-        self._library = library
+    def __init__(self, service: Service, contents: Contents, intake: Uploader) -> None:
+        self._service = service
         self._contents = contents
-        self._intake = intake
+        self._uploader = intake
 
     def routes(self) -> list[Route]:
         image_path = "/v2/images/{image_id}"
@@ -87,20 +87,20 @@ class Data:
         if store != STORE:
             raise bad_request(f"Store for identifier {store[:80]} not found")
         size = declared_size(call)
-        claim = await self._claimed(call, states.SAVING, size)
-        await self._intake.upload(claim, aiter(call.request.body), size)
+        claim = await self._claim_image(call, states.SAVING, size)
+        await self._uploader.upload(claim, aiter(call.request.body), size)
 
     async def stage(self, call: ApiRequest) -> None:
         """Stage the uploaded data for a later import."""
         size = declared_size(call)
-        claim = await self._claimed(call, states.UPLOADING, size)
-        await self._intake.stage(claim, aiter(call.request.body), size)
+        claim = await self._claim_image(call, states.UPLOADING, size)
+        await self._uploader.stage(claim, aiter(call.request.body), size)
 
-    async def _claimed(self, call: ApiRequest, status: str, size: int | None) -> Claim:
+    async def _claim_image(self, call: ApiRequest, status: str, size: int | None) -> Claim:
         call.absence_is_open = True
         if media_type(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
-        async with self._library.database.write() as db:
+        async with self._service.database.write() as db:
             image = await access.open_image(call, db)
             if image.row["status"] != states.QUEUED:
                 states.check_transition(image.row["status"], status)
@@ -111,11 +111,11 @@ class Data:
             }
             await limits.check(db, call, image.row["owner"], requested_quota)
             _check_described(image.row, status)
-            return await self._intake.claim(db, image.row, status)
+            return await self._uploader.claim(db, image.row, status)
 
     async def download(self, call: ApiRequest) -> ApiResponse:
         """Stream the image data or a range of it, or return 204 if there is no data."""
-        async with self._library.database.read() as db:
+        async with self._service.database.read() as db:
             image = await access.find_visible_image(call, db)
         row = image.row
         deactivated = row["status"] == states.DEACTIVATED
@@ -132,9 +132,9 @@ class Data:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")
         if row["status"] not in states.READABLE:
             return ApiResponse(status=204)
-        return self._streamed(call, row)
+        return self._stream_response(call, row)
 
-    def _streamed(self, call: ApiRequest, row: Row) -> ApiResponse:
+    def _stream_response(self, call: ApiRequest, row: Row) -> ApiResponse:
         request = call.request
         part = requested_range(
             row["size"], request.header("range"), request.header("content-range")
@@ -143,7 +143,7 @@ class Data:
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
         status = 200
-        if not part.whole:
+        if not part.is_complete:
             last = part.offset + part.length - 1
             headers.append(("Content-Range", f"bytes {part.offset}-{last}/{row['size']}"))
             status = 206

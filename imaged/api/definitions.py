@@ -21,11 +21,11 @@ TOP = "/v2/metadefs/namespaces/{namespace}"
 class Definitions:
     """Base class with the operations shared by all metadata definition types."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
-    async def _listed(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
+    async def _list_definitions(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
             return within, await metadefs_db.list_definitions(db, within["id"], kind)
@@ -35,36 +35,38 @@ class Definitions:
             within = await open_namespace(call, db)
             return within, await metadefs_db.definition(db, within, kind, name)
 
-    async def _made(self, call: ApiRequest, kind: str, body: dict[str, Any]) -> tuple[Row, Row]:
+    async def _create_definition(
+        self, call: ApiRequest, kind: str, body: dict[str, Any]
+    ) -> tuple[Row, Row]:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             return within, await self._add(db, within, kind, body)
 
     async def _add(self, db: Connection, within: Row, kind: str, body: dict[str, Any]) -> Row:
         row = metadefs_db.new_definition(
-            self._library.new_id(), within, kind, body, self._library.now_us()
+            self._service.new_id(), within, kind, body, self._service.now_us()
         )
         await metadefs_db.create_definition(db, within, row)
         return row
 
-    async def _remade(
+    async def _replace_definition(
         self, call: ApiRequest, kind: str, name: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             old = await metadefs_db.definition(db, within, kind, name)
             return within, await metadefs_db.replace_definition(
-                db, within, old, body, self._library.now_us()
+                db, within, old, body, self._service.now_us()
             )
 
-    async def _removed(self, call: ApiRequest, kind: str, name: str) -> None:
+    async def _delete_definition(self, call: ApiRequest, kind: str, name: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             _check_open(within)
             row = await metadefs_db.definition(db, within, kind, name)
             await metadefs_db.delete_definitions(db, DEFINITIONS.c.id == row["id"])
 
-    async def _emptied(self, call: ApiRequest, kind: str) -> None:
+    async def _delete_all_definitions(self, call: ApiRequest, kind: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db, rule="delete_metadef_namespace")
             _check_open(within)
@@ -79,7 +81,7 @@ class Objects(Definitions):
         return [
             Route("GET", top, "get_metadef_objects", self.list),
             Route("POST", top, "add_metadef_object", self.create, 201),
-            Route("DELETE", top, "delete_metadef_namespace", self.empty, 204),
+            Route("DELETE", top, "delete_metadef_namespace", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_object", self.show),
             Route("PUT", item_path, "modify_metadef_object", self.update),
             Route("DELETE", item_path, "delete_metadef_object", self.delete, 204),
@@ -87,7 +89,7 @@ class Objects(Definitions):
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the namespace's objects."""
-        within, definitions = await self._listed(call, OBJECT)
+        within, definitions = await self._list_definitions(call, OBJECT)
         objects = [render_object(within["namespace"], row) for row in definitions]
         return {"objects": objects, "schema": "v2/schemas/metadefs/objects"}
 
@@ -98,22 +100,26 @@ class Objects(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an object."""
-        within, row = await self._made(call, OBJECT, validated_body(call, CHECK_OBJECT))
+        within, row = await self._create_definition(
+            call, OBJECT, validated_body(call, CHECK_OBJECT)
+        )
         return render_object(within["namespace"], row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
         body = validated_body(call, CHECK_OBJECT)
-        within, row = await self._remade(call, OBJECT, call.variables["object_name"], body)
+        within, row = await self._replace_definition(
+            call, OBJECT, call.variables["object_name"], body
+        )
         return render_object(within["namespace"], row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an object."""
-        await self._removed(call, OBJECT, call.variables["object_name"])
+        await self._delete_definition(call, OBJECT, call.variables["object_name"])
 
-    async def empty(self, call: ApiRequest) -> None:
+    async def delete_all(self, call: ApiRequest) -> None:
         """Delete all objects in the namespace."""
-        await self._emptied(call, OBJECT)
+        await self._delete_all_definitions(call, OBJECT)
 
 
 class Properties(Definitions):
@@ -124,7 +130,7 @@ class Properties(Definitions):
         return [
             Route("GET", top, "get_metadef_properties", self.list),
             Route("POST", top, "add_metadef_property", self.create, 201),
-            Route("DELETE", top, "delete_metadef_namespace", self.empty, 204),
+            Route("DELETE", top, "delete_metadef_namespace", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_property", self.show),
             Route("PUT", item_path, "modify_metadef_property", self.update),
             Route("DELETE", item_path, "remove_metadef_property", self.delete, 204),
@@ -132,7 +138,7 @@ class Properties(Definitions):
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the namespace's properties, keyed by name."""
-        _, definitions = await self._listed(call, PROPERTY)
+        _, definitions = await self._list_definitions(call, PROPERTY)
         return {"properties": {row["name"]: row["body"] for row in definitions}}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -158,22 +164,26 @@ class Properties(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a property."""
-        _, row = await self._made(call, PROPERTY, validated_body(call, CHECK_ATTRIBUTE))
+        _, row = await self._create_definition(
+            call, PROPERTY, validated_body(call, CHECK_ATTRIBUTE)
+        )
         return {"name": row["name"], **row["body"]}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a property."""
         body = validated_body(call, CHECK_ATTRIBUTE)
-        _, row = await self._remade(call, PROPERTY, call.variables["property_name"], body)
+        _, row = await self._replace_definition(
+            call, PROPERTY, call.variables["property_name"], body
+        )
         return {"name": row["name"], **row["body"]}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a property."""
-        await self._removed(call, PROPERTY, call.variables["property_name"])
+        await self._delete_definition(call, PROPERTY, call.variables["property_name"])
 
-    async def empty(self, call: ApiRequest) -> None:
+    async def delete_all(self, call: ApiRequest) -> None:
         """Delete all properties in the namespace."""
-        await self._emptied(call, PROPERTY)
+        await self._delete_all_definitions(call, PROPERTY)
 
 
 class MetadefTags(Definitions):
@@ -184,7 +194,7 @@ class MetadefTags(Definitions):
         return [
             Route("GET", top, "get_metadef_tags", self.list),
             Route("POST", top, "add_metadef_tags", self.replace, 201),
-            Route("DELETE", top, "delete_metadef_tags", self.empty, 204),
+            Route("DELETE", top, "delete_metadef_tags", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_tag", self.show),
             Route("POST", item_path, "add_metadef_tag", self.create, 201),
             Route("PUT", item_path, "modify_metadef_tag", self.update),
@@ -193,7 +203,7 @@ class MetadefTags(Definitions):
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the namespace's tags, newest first."""
-        _, definitions = await self._listed(call, TAG)
+        _, definitions = await self._list_definitions(call, TAG)
         return {"tags": [{"name": row["name"]} for row in reversed(definitions)]}
 
     async def replace(self, call: ApiRequest) -> ApiResponse:
@@ -219,20 +229,22 @@ class MetadefTags(Definitions):
         """Create a tag."""
         body = {"name": call.variables["tag_name"]}
         CHECK_TAG(body, "")
-        return _tag((await self._made(call, TAG, body))[1])
+        return _tag((await self._create_definition(call, TAG, body))[1])
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a tag."""
         body = validated_body(call, CHECK_TAG)
-        return _tag((await self._remade(call, TAG, call.variables["tag_name"], body))[1])
+        return _tag(
+            (await self._replace_definition(call, TAG, call.variables["tag_name"], body))[1]
+        )
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a tag."""
-        await self._removed(call, TAG, call.variables["tag_name"])
+        await self._delete_definition(call, TAG, call.variables["tag_name"])
 
-    async def empty(self, call: ApiRequest) -> None:
+    async def delete_all(self, call: ApiRequest) -> None:
         """Delete all tags in the namespace."""
-        await self._emptied(call, TAG)
+        await self._delete_all_definitions(call, TAG)
 
 
 def _tag(row: Row) -> dict[str, Any]:

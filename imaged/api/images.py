@@ -22,9 +22,9 @@ from imaged.service import STORE, Service
 class Images:
     """Handlers for image records."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, image_path = "/v2/images", "/v2/images/{image_id}"
@@ -40,7 +40,7 @@ class Images:
         ]
 
     def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
-        return view.image(row, self._library.settings.property_protection, call.identity.roles)
+        return view.image(row, self._service.settings.property_protection, call.identity.roles)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Return a page of the images visible to the caller."""
@@ -64,7 +64,7 @@ class Images:
         """Create an image record. The data is uploaded separately."""
         attributes = json_object(call)
         async with self._database.write() as db:
-            row = await registry.create(db, self._library, call, attributes)
+            row = await registry.create(db, self._service, call, attributes)
         headers = (
             ("Location", f"{call.base}/v2/images/{row['id']}"),
             ("OpenStack-image-import-methods", ",".join(METHODS)),
@@ -83,7 +83,7 @@ class Images:
         changes = parse(media_type(call), decode_json(call))
         async with self._database.write() as db:
             image = await access.open_image(call, db)
-            row = await registry.change(db, self._library, call, image, changes)
+            row = await registry.change(db, self._service, call, image, changes)
         return self._render(call, row)
 
     async def delete(self, call: ApiRequest) -> None:
@@ -93,8 +93,8 @@ class Images:
             if image.row["protected"]:
                 raise forbidden(f"Image {image.row['id']} is protected and cannot be deleted.")
             for name in image.row["properties"]:
-                access.check_property_access(self._library, call, "delete", name)
-            await registry.delete(db, self._library, image.row)
+                access.check_property_access(self._service, call, "delete", name)
+            await registry.delete(db, self._service, image.row)
 
     async def tasks(self, call: ApiRequest) -> dict[str, Any]:
         """List the image's import tasks that the caller's project started.
@@ -116,13 +116,13 @@ class Images:
 
     async def deactivate(self, call: ApiRequest) -> None:
         """Deactivate an image, so that only administrators can download it."""
-        await self._switch(call, states.ACTIVE, states.DEACTIVATED)
+        await self._set_status(call, states.ACTIVE, states.DEACTIVATED)
 
     async def reactivate(self, call: ApiRequest) -> None:
         """Reactivate an image, allowing downloads again."""
-        await self._switch(call, states.DEACTIVATED, states.ACTIVE)
+        await self._set_status(call, states.DEACTIVATED, states.ACTIVE)
 
-    async def _switch(self, call: ApiRequest, status: str, to: str) -> None:
+    async def _set_status(self, call: ApiRequest, status: str, to: str) -> None:
         async with self._database.write() as db:
             image = await access.open_image(call, db)
             if image.row["status"] == to:
@@ -131,7 +131,7 @@ class Images:
                 raise bad_request(
                     f"Image status transition from {image.row['status']} to {to} is not allowed"
                 )
-            await images.move(db, image.row, to, self._library.now_us())
+            await images.move(db, image.row, to, self._service.now_us())
 
 
 def _link(fields: list[tuple[str, str]]) -> str:

@@ -38,9 +38,9 @@ WAIT = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
 class Imports:
     """Handlers for image imports and locations."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         image_path = "/v2/images/{image_id}"
@@ -52,7 +52,10 @@ class Imports:
                 "POST", f"{image_path}/actions/boot-form", "prepare_boot_form", self.boot_form, 202
             ),
             Route(
-                "DELETE", "/v2/stores/{store_id}/{image_id}", "delete_image_location", self.leave
+                "DELETE",
+                "/v2/stores/{store_id}/{image_id}",
+                "delete_image_location",
+                self.delete_from_store,
             ),
         ]
 
@@ -76,7 +79,7 @@ class Imports:
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     def _check_url(self, url: str) -> None:
-        settings = self._library.settings
+        settings = self._service.settings
         try:
             check_literal(parse_url(url), settings.networks(), settings.download_ports)
         except Refused as error:
@@ -94,20 +97,20 @@ class Imports:
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
             changes = {"task_id": task["id"], "failed_import": ""}
-            await images.change(db, row, self._library.now_us(), **changes)
-            library, task_id = self._library, task["id"]
-            job = job_queue.job(library, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id)
-            await job_queue.add(db, library, job)
+            await images.change(db, row, self._service.now_us(), **changes)
+            service, task_id = self._service, task["id"]
+            job = job_queue.job(service, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id)
+            await job_queue.add(db, service, job)
 
     def _task(self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]) -> Row:
         task_input = {"image_id": image_id, "import_req": body, "backend": [STORE]}
         return {
             **tasks.new_row(
-                uuid_text(self._library.env),
+                uuid_text(self._service.env),
                 kind,
                 task_input,
                 identity=call.identity,
-                now_us=self._library.now_us(),
+                now_us=self._service.now_us(),
                 request_id=str(call.request.context.get("id", "")),
             ),
             "image_id": image_id,
@@ -125,7 +128,7 @@ class Imports:
         async with self._database.read() as db:
             image = await access.open_image(call, db)
         return locations.render_locations(
-            await locations.wait_for_boot_form(self._library, image.row)
+            await locations.wait_for_boot_form(self._service, image.row)
         )
 
     async def add_location(self, call: ApiRequest) -> ApiResponse:
@@ -144,7 +147,7 @@ class Imports:
             image = await access.open_image(call, db)
             await locations.begin(
                 db,
-                self._library,
+                self._service,
                 image.row,
                 source,
                 identity=call.identity,
@@ -156,7 +159,7 @@ class Imports:
     async def _check_there(self, source: Location) -> None:
         """Raise Fault 400 early if the source volume or snapshot does not exist."""
         with suppress(NotFound):
-            info = await self._library.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
+            info = await self._service.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
             if source.snapshot_id in {pin.id for pin in info.snapshots}:
                 return
         raise bad_request("There is no such frozen volume.")
@@ -173,13 +176,13 @@ class Imports:
                 raise conflict("The image is not active.")
             state = locations.boot_form_state(row, again=True)
             if state == states.WANTED:
-                await locations.request_boot_form(db, self._library, row)
+                await locations.request_boot_form(db, self._service, row)
         return {
             "boot_form": state,
             "locations": locations.render_locations({**row, "boot_form": state}),
         }
 
-    async def leave(self, call: ApiRequest) -> None:
+    async def delete_from_store(self, call: ApiRequest) -> None:
         """Reject removing an image from a store, because there is only one store."""
         async with self._database.read() as db:
             image = await access.open_image(call, db)

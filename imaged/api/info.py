@@ -18,8 +18,8 @@ SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5,
 class Info:
     """Handlers for discovering import methods, stores, usage and API versions."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def routes(self) -> list[Route]:
         return [
@@ -72,7 +72,7 @@ class Info:
         project_id = call.identity.project_id
         if not project_id:
             return {"usage": {}}
-        async with self._library.database.read() as db:
+        async with self._service.database.read() as db:
             project_limits = await limits.get_project_limits(db, project_id)
             used = quota.usage(await images.list_sizes(db, project_id))
         return {

@@ -26,9 +26,9 @@ STATUSES = ("pending", "accepted", "rejected")
 class Members:
     """Handlers for image members."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = "/v2/images/{image_id}/members"
@@ -48,7 +48,7 @@ class Members:
         access.allow(call, image)
         return image
 
-    def _sees_itself_alone(self, call: ApiRequest, image: VisibleImage) -> bool:
+    def _is_member_only(self, call: ApiRequest, image: VisibleImage) -> bool:
         """Return True if the caller is only a member, and so may not see other members."""
         is_owner = image.row["owner"] == call.identity.project_id
         return image.member and not is_owner and not access.can_see_all_projects(call)
@@ -59,7 +59,7 @@ class Members:
             image = await self._open(call, db)
             statement = sa.select(MEMBERS).where(MEMBERS.c.image_id == image.row["id"])
             members = await rows.fetch_all(db, statement.order_by(MEMBERS.c.created_us))
-        if self._sees_itself_alone(call, image):
+        if self._is_member_only(call, image):
             members = [row for row in members if row["member_id"] == call.identity.project_id]
         member_views = [view.member(row) for row in members]
         return {"members": member_views, "schema": "/v2/schemas/members"}
@@ -69,17 +69,17 @@ class Members:
         member_id = json_object(call).get("member")
         if not isinstance(member_id, str) or not 0 < len(member_id) <= NAME_CHARS_MAX:
             raise bad_request("Member to be added not specified")
-        now_us = self._library.now_us()
+        now_us = self._service.now_us()
         async with self._database.write() as db:
             image = await self._open(call, db)
             image_id = image.row["id"]
             if await images.membership(db, image_id, member_id) is not None:
                 raise conflict(f"Member {member_id} is duplicated for image {image_id}")
             count = await rows.count(db, MEMBERS, MEMBERS.c.image_id == image_id)
-            if count >= self._library.settings.members_max:
+            if count >= self._service.settings.members_max:
                 raise Fault(413, f"Image member limit exceeded for image {image_id}")
             row = {
-                "id": self._library.new_id(),
+                "id": self._service.new_id(),
                 "image_id": image_id,
                 "member_id": member_id,
                 "status": "pending",
@@ -89,11 +89,11 @@ class Members:
             await rows.insert(db, MEMBERS, row)
         return view.member(row)
 
-    async def _one(self, call: ApiRequest, db: Connection) -> Row:
+    async def _get_member(self, call: ApiRequest, db: Connection) -> Row:
         image = await self._open(call, db)
         member_id = call.variables["member_id"]
         row = await images.membership(db, image.row["id"], member_id)
-        hidden = member_id != call.identity.project_id and self._sees_itself_alone(call, image)
+        hidden = member_id != call.identity.project_id and self._is_member_only(call, image)
         if row is None or hidden:
             raise Fault(
                 404, f"{member_id} not found in the member list of the image {image.row['id']}."
@@ -103,16 +103,16 @@ class Members:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one member."""
         async with self._database.read() as db:
-            return view.member(await self._one(call, db))
+            return view.member(await self._get_member(call, db))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set a member's status, which controls whether the image appears in its listings."""
         status = json_object(call).get("status")
         if status not in STATUSES:
             raise bad_request(f"Status must be one of {', '.join(STATUSES)}.")
-        changes = {"status": status, "updated_us": self._library.now_us()}
+        changes = {"status": status, "updated_us": self._service.now_us()}
         async with self._database.write() as db:
-            row = await self._one(call, db)
+            row = await self._get_member(call, db)
             # The owner may also be a member, but must not set other members' status.
             if row["member_id"] != call.identity.project_id and not access.can_see_all_projects(
                 call
@@ -124,16 +124,16 @@ class Members:
     async def delete(self, call: ApiRequest) -> None:
         """Stop sharing the image with a project."""
         async with self._database.write() as db:
-            row = await self._one(call, db)
+            row = await self._get_member(call, db)
             await rows.delete(db, MEMBERS, MEMBERS.c.id == row["id"])
 
 
 class Tags:
     """Handlers for adding and removing single image tags."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         tag_path = "/v2/images/{image_id}/tags/{tag_value}"
@@ -154,7 +154,7 @@ class Tags:
                 return
             if len(tags) >= TAG_COUNT_MAX:
                 raise Fault(413, f"An image can have at most {TAG_COUNT_MAX} tags.")
-            await images.change(db, row, self._library.now_us(), tags=unique([*tags, tag]))
+            await images.change(db, row, self._service.now_us(), tags=unique([*tags, tag]))
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove a tag from an image."""
@@ -164,4 +164,4 @@ class Tags:
             if tag not in row["tags"]:
                 raise Fault(404, f"Tag {tag[:80]} was not found.")
             tags = [existing_tag for existing_tag in row["tags"] if existing_tag != tag]
-            await images.change(db, row, self._library.now_us(), tags=tags)
+            await images.change(db, row, self._service.now_us(), tags=tags)

@@ -99,9 +99,9 @@ def render_object(namespace: str, row: Row) -> dict[str, Any]:
 class Namespaces:
     """Handlers for namespaces and their resource type associations."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, namespace_path = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
@@ -165,7 +165,7 @@ class Namespaces:
         body = validated_body(call, CHECK_NAMESPACE)
         call.allow(None, {"project_id": call.identity.project_id})
         async with self._database.write() as db:
-            row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
+            row = await metadefs_db.create(db, self._service, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
         response_body = {
             **render_namespace(row),
@@ -226,7 +226,7 @@ class Namespaces:
                 "protected": False,
                 "owner": row["owner"],
                 **{name: body[name] for name in COLUMNS if name in body},
-                "updated_us": self._library.now_us(),
+                "updated_us": self._service.now_us(),
             }
             await metadefs_db.update_namespace(db, row, changes)
         return render_namespace({**row, **changes})
@@ -271,7 +271,7 @@ class Namespaces:
         async with self._database.write() as db:
             row = await open_namespace(call, db)
             association = metadefs_db.new_association(
-                self._library.new_id(), row, body, self._library.now_us()
+                self._service.new_id(), row, body, self._service.now_us()
             )
             await metadefs_db.associate(db, row, association)
         return render_association(association)

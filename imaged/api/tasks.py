@@ -34,9 +34,9 @@ REQUIRED_INPUT = ("import_from", "import_from_format", "image_properties")
 class Tasks:
     """Handlers for tasks."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._database = library.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         rule = "tasks_api_access"
@@ -77,24 +77,24 @@ class Tasks:
         """Create a task that imports a new image from a URL."""
         call.allow()
         body = json_object(call)
-        task_input = self._checked(body)
+        task_input = self._validate_input(body)
         row = tasks.new_row(
-            self._library.new_id(),
+            self._service.new_id(),
             tasks.LEGACY,
             task_input,
             identity=call.identity,
-            now_us=self._library.now_us(),
+            now_us=self._service.now_us(),
             request_id=str(call.request.context.get("id", "")),
         )
         async with self._database.write() as db:
             await limits.check(db, call, row["owner"], {quota.COUNT: 1, quota.SIZE: 1})
             await rows.insert(db, tasks.TABLE, row)
-            library, task_id = self._library, row["id"]
-            job = job_queue.job(library, job_queue.IMPORT, task_id, row["owner"], task_id=task_id)
-            await job_queue.add(db, library, job)
+            service, task_id = self._service, row["id"]
+            job = job_queue.job(service, job_queue.IMPORT, task_id, row["owner"], task_id=task_id)
+            await job_queue.add(db, service, job)
         return ApiResponse(view.task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
-    def _checked(self, body: dict[str, Any]) -> dict[str, Any]:
+    def _validate_input(self, body: dict[str, Any]) -> dict[str, Any]:
         for name in ("type", "input"):
             if name not in body:
                 raise bad_request(f"Task '{name}' is required")
@@ -109,7 +109,7 @@ class Tasks:
         if task_input["import_from_format"] not in DISK_FORMATS:
             raise bad_request("'import_from_format' is no disk format")
         split(dict(task_input["image_properties"]))
-        settings, url = self._library.settings, str(task_input["import_from"])
+        settings, url = self._service.settings, str(task_input["import_from"])
         try:
             check_literal(parse_url(url), settings.networks(), settings.download_ports)
         except Refused as error:

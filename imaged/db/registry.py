@@ -30,17 +30,17 @@ from imaged.service import Service
 
 
 async def create(
-    db: Connection, library: Service, context: RequestContext, attributes: Mapping[str, Any]
+    db: Connection, service: Service, context: RequestContext, attributes: Mapping[str, Any]
 ) -> Row:
     """Create a queued image without data, or raise Fault 400, 403, 409 or 413."""
     base, properties = split(dict(attributes))
     check_counts(base.get("tags", []), properties)
     for name in properties:
-        access.check_property_access(library, context, "create", name)
+        access.check_property_access(service, context, "create", name)
     base.setdefault("owner", context.identity.project_id or None)
-    base.setdefault("visibility", library.settings.default_visibility)
-    image_id = str(base.pop("id", None) or library.new_id()).lower()
-    row = images.new_row(image_id, library.now_us(), **base, properties=properties)
+    base.setdefault("visibility", service.settings.default_visibility)
+    image_id = str(base.pop("id", None) or service.new_id()).lower()
+    row = images.new_row(image_id, service.now_us(), **base, properties=properties)
     _allow_creation(context, row)
     await limits.check(db, context, row["owner"], {quota.COUNT: 1})
     await images.create(db, row)
@@ -59,7 +59,7 @@ def _allow_creation(context: RequestContext, row: Row) -> None:
 
 async def change(
     db: Connection,
-    library: Service,
+    service: Service,
     context: RequestContext,
     image: VisibleImage,
     changes: Iterable[Change],
@@ -74,16 +74,16 @@ async def change(
     row, changes = image.row, list(changes)
     edited = {**row, "properties": {**row["properties"]}}
     for edit in changes:
-        _apply(library, context, edited, edit)
+        _apply(service, context, edited, edit)
     check_counts(edited["tags"], edited["properties"])
     if edited["visibility"] != row["visibility"]:
         access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
     different = {name: edited[name] for name in row if edited[name] != row[name]}
-    return await images.change(db, row, library.now_us(), **different) if changes else row
+    return await images.change(db, row, service.now_us(), **different) if changes else row
 
 
-def _apply(library: Service, context: RequestContext, row: Row, change: Change) -> None:
+def _apply(service: Service, context: RequestContext, row: Row, change: Change) -> None:
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
@@ -92,24 +92,24 @@ def _apply(library: Service, context: RequestContext, row: Row, change: Change) 
     if name in BASE or name == "tags":
         if change.operation == "remove":
             raise forbidden(f"Property {name} may not be removed.")
-        if change.operation == "add" and change.fresh_only:
+        if change.operation == "add" and change.create_only:
             raise conflict(f"Property {name} already present.")
         row[name] = unique(value) if name == "tags" else value
         return
     exists = name in properties
     if change.operation != "add" and not exists:
         raise conflict(f"Property {name} does not exist.")
-    if change.operation == "add" and exists and change.fresh_only:
+    if change.operation == "add" and exists and change.create_only:
         raise conflict(f"Property {name} already present.")
     verb = {"remove": "delete"}.get(change.operation, "update" if exists else "create")
-    access.check_property_access(library, context, verb, name)
+    access.check_property_access(service, context, verb, name)
     if change.operation == "remove":
         del properties[name]
     else:
         properties[name] = value
 
 
-async def delete(db: Connection, library: Service, row: Row) -> None:
+async def delete(db: Connection, service: Service, row: Row) -> None:
     """Mark an image as deleted and end the jobs working on its data.
 
     The data is removed once nothing reads it; see `check_unread`.
@@ -120,18 +120,18 @@ async def delete(db: Connection, library: Service, row: Row) -> None:
     # A caller that still needs the boot form requests it again.
     waits = row["boot_form"] == states.WANTED
     changes = {"boot_form": states.NOT_ASKED} if waits else {}
-    await images.move(db, row, states.DELETED, library.now_us(), **changes)
+    await images.move(db, row, states.DELETED, service.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
     await job_queue.add(
-        db, library, job_queue.job(library, job_queue.REMOVE, row["id"], row["owner"])
+        db, service, job_queue.job(service, job_queue.REMOVE, row["id"], row["owner"])
     )
 
 
-async def check_unread(library: Service, image_id: str) -> None:
+async def check_unread(service: Service, image_id: str) -> None:
     """Raise Unavailable while another service still needs a deleted image's data."""
-    async with library.database.write() as db:
+    async with service.database.write() as db:
         try:
-            await library.callbacks.notify(db, "image", Event.BEFORE_DELETE, [image_id])
+            await service.callbacks.notify(db, "image", Event.BEFORE_DELETE, [image_id])
         except Fault as fault:
             raise Unavailable("BeingRead", fault.message) from None
 

@@ -1,7 +1,7 @@
 """Request and result types for format parsers. Pure.
 
-A parser is a generator that yields `ReadRequest`, receives the bytes (fewer at the end of the file) and
-returns a Finding. It requests at most READ_BYTES_MAX at a time.
+A parser is a generator that yields `ReadRequest`, receives the bytes (fewer at the end of the file)
+and returns a Finding. It requests at most READ_BYTES_MAX at a time.
 """
 
 from __future__ import annotations

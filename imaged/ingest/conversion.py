@@ -38,10 +38,10 @@ def is_installed() -> bool:
 class Converter:
     """Converter of images to raw format that runs one conversion at a time."""
 
-    def __init__(self, library: Service, contents: Contents) -> None:
-        self._library = library
+    def __init__(self, service: Service, contents: Contents) -> None:
+        self._service = service
         self._contents = contents
-        self._one = FairLock()
+        self._lock = FairLock()
 
     async def convert(self, row: Row) -> int:
         """Convert an active image to raw format and return the raw size in bytes.
@@ -50,7 +50,7 @@ class Converter:
             Refused: With code "NoTool", "Hostile", "TooLarge" or "Unconvertible".
             Unavailable: Scratch space or storage is temporarily unavailable.
         """
-        async with self._one:
+        async with self._lock:
             virtual_size = await self._check(row)
             source = await self._file(f"{row['id']}.in")
             target = await self._file(f"{row['id']}.out")
@@ -63,7 +63,7 @@ class Converter:
                 target.close()
 
     async def _file(self, name: str) -> ScratchFile:
-        return await self._library.env.offload(lambda: ScratchFile(self._library.scratch, name))
+        return await self._service.env.offload(lambda: ScratchFile(self._service.scratch, name))
 
     async def _check(self, row: Row) -> int:
         if not is_installed():
@@ -77,12 +77,12 @@ class Converter:
         if reason is not None or finding.virtual_size is None:
             raise Refused("Hostile", reason or "the image's virtual size is not known")
         needed = row["size"] + finding.virtual_size
-        if needed > self._library.settings.conversion_bytes_max:
+        if needed > self._service.settings.conversion_bytes_max:
             raise Refused(
                 "TooLarge",
                 f"the conversion may need {needed} bytes of scratch space, which exceeds the limit",
             )
-        free = await self._library.env.offload(lambda: free_bytes(self._library.scratch))
+        free = await self._service.env.offload(lambda: free_bytes(self._service.scratch))
         if row["size"] + FREE_BYTES_MIN > free:
             raise Unavailable("NoScratch", "there is too little scratch space")
         return finding.virtual_size
@@ -90,7 +90,7 @@ class Converter:
     async def _copy_out(self, row: Row, source: ScratchFile) -> None:
         offset = 0
         async for chunk in self._contents.read(row["volume_id"], 0, row["size"]):
-            await self._library.env.offload(
+            await self._service.env.offload(
                 lambda chunk=chunk, offset=offset: source.write(offset, chunk)  # type: ignore[misc]
             )
             offset += len(chunk)
@@ -120,17 +120,17 @@ class Converter:
             raise Refused("Unconvertible", f"qemu-img could not convert the image: {reason}")
 
     async def _copy_in(self, source_id: str, target: ScratchFile) -> int:
-        volume_id, size, volumes = raw_volume(source_id), target.size(), self._library.volumes
+        volume_id, size, volumes = raw_volume(source_id), target.size(), self._service.volumes
         await confirm()
         await self._contents.drop(volume_id, source_id)
         raw_info = await volumes.create(volume_id, round_up_to_block(size))
         await confirm()
-        disk = await volumes.attach(volume_id, self._library.owner, raw_info.writer)
+        disk = await volumes.attach(volume_id, self._service.owner, raw_info.writer)
         try:
-            for begin, length in await self._library.env.offload(lambda: list(target.data_runs())):
+            for begin, length in await self._service.env.offload(lambda: list(target.data_runs())):
                 for offset in range(begin, begin + length, PIECE_BYTES):
                     count = min(PIECE_BYTES, begin + length - offset)
-                    piece = await self._library.env.offload(
+                    piece = await self._service.env.offload(
                         lambda offset=offset, count=count: target.read(offset, count)  # type: ignore[misc]
                     )
                     for start, run in data_runs(piece):

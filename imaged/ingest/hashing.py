@@ -19,15 +19,15 @@ from imaged.ingest.upload import EMPTY, columns
 from imaged.service import Service
 
 
-async def hash_contents(library: Service, job: Row) -> Finish:
+async def hash_contents(service: Service, job: Row) -> Finish:
     """Job handler that hashes an image's data. Raises NotFound if the data is gone."""
     image_id = job["subject_id"]
-    async with library.database.read() as db:
+    async with service.database.read() as db:
         row = await images.get(db, image_id)
         promised = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
     if row is None:
         raise images.image_not_found(image_id)
-    stored = await Contents(library).digest(row["volume_id"], row["size"])
+    stored = await Contents(service).digest(row["volume_id"], row["size"])
     mismatch = hash_mismatch_message(promised, stored.hash_value)
 
     async def finish(db: Connection) -> None:
@@ -36,33 +36,33 @@ async def hash_contents(library: Service, job: Row) -> Finish:
             return
         changes = columns(stored)
         if now["status"] == states.IMPORTING and mismatch:
-            await job_queue.discard(db, library, row["volume_id"])
+            await job_queue.discard(db, service, row["volume_id"])
             changes = {**EMPTY, "status": states.QUEUED}
         elif now["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
-        await images.change(db, now, library.now_us(), **changes)
-        await finish_tasks(db, library, image_id, mismatch)
+        await images.change(db, now, service.now_us(), **changes)
+        await finish_tasks(db, service, image_id, mismatch)
 
     return finish
 
 
-async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
     """Fail the hash tasks, and kill the image if it was waiting for verification."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
-        await job_queue.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, service, row["volume_id"])
         changes = {"status": states.KILLED, **EMPTY}
-        await images.change(db, row, library.now_us(), **changes)
-    await finish_tasks(db, library, job["subject_id"], reason)
+        await images.change(db, row, service.now_us(), **changes)
+    await finish_tasks(db, service, job["subject_id"], reason)
 
 
 async def finish_tasks(
-    db: Connection, library: Service, image_id: str, failure_reason: str
+    db: Connection, service: Service, image_id: str, failure_reason: str
 ) -> None:
     """End the tasks waiting for an image's hash, as failed if a reason is given."""
     for task in await tasks.list_pending_location_tasks(db, image_id):
         result = None if failure_reason else {"image_id": image_id}
-        await tasks.finish(db, task["id"], library.now_us(), result=result, message=failure_reason)
+        await tasks.finish(db, task["id"], service.now_us(), result=result, message=failure_reason)
 
 
 def expected_hash_of(location_tasks: list[Row]) -> str | None:

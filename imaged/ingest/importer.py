@@ -42,18 +42,18 @@ WAITING = frozenset({states.IMPORTING, states.QUEUED, states.UPLOADING})
 class Importer:
     """Job handler for import tasks."""
 
-    def __init__(self, library: Service, intake: Uploader, fetcher: Fetcher) -> None:
-        self._library = library
-        self._intake = intake
+    def __init__(self, service: Service, intake: Uploader, fetcher: Fetcher) -> None:
+        self._service = service
+        self._uploader = intake
         self._fetcher = fetcher
 
-    async def perform(self, library: Service, job: Row) -> Finish:
+    async def perform(self, service: Service, job: Row) -> Finish:
         """Run a job's import task. Every failure is raised as Refused."""
         if job["attempts"] > 1:
             raise Refused("Died", DIED)
         task_id = job["parameters"]["task_id"]
-        async with library.database.write() as db:
-            changes = {"status": states.PROCESSING, "updated_us": library.now_us()}
+        async with service.database.write() as db:
+            changes = {"status": states.PROCESSING, "updated_us": service.now_us()}
             await rows.update(db, tasks.TABLE, task_id, changes)
             task = await rows.by_id(db, tasks.TABLE, task_id)
         if task is None:
@@ -75,23 +75,23 @@ class Importer:
             image = await self._begin(task["image_id"], fresh=method == WEB)
         if method != WEB:
             stored = stored_of(image)
-            return self._activated(job, image, await self._intake.finish(image, stored))
-        async with job_queue.discard_on_abort(self._library, image["volume_id"]):
+            return self._activation_callback(job, image, await self._uploader.finish(image, stored))
+        async with job_queue.discard_on_abort(self._service, image["volume_id"]):
             async with self._fetcher.open(url) as download:
-                chunks = with_progress(self._library, task["id"], download)
-                stored = await self._intake.take(image, chunks, download.length)
-            virtual_size = await self._intake.finish(image, stored)
-        return self._activated(job, image, virtual_size, **columns(stored))
+                chunks = with_progress(self._service, task["id"], download)
+                stored = await self._uploader.store_data(image, chunks, download.length)
+            virtual_size = await self._uploader.finish(image, stored)
+        return self._activation_callback(job, image, virtual_size, **columns(stored))
 
-    def _activated(
+    def _activation_callback(
         self, job: Row, image: Row, virtual_size: int | None, **content_columns: Any
     ) -> Finish:
-        library, image_id, task_id = self._library, image["id"], job["parameters"]["task_id"]
+        service, image_id, task_id = self._service, image["id"], job["parameters"]["task_id"]
 
         async def finish(db: Connection) -> None:
-            row, now_us = await images.get(db, image_id), library.now_us()
+            row, now_us = await images.get(db, image_id), service.now_us()
             if row is None:
-                await job_queue.discard(db, library, image["volume_id"])
+                await job_queue.discard(db, service, image["volume_id"])
                 await tasks.finish(
                     db, task_id, now_us, message=deleted_during_upload(image_id).message
                 )
@@ -101,14 +101,14 @@ class Importer:
                 try:
                     await limits.check_bytes(db, row, content_columns["size"])
                 except Fault as fault:
-                    await on_failure(library, db, job, fault.message)
+                    await on_failure(service, db, job, fault.message)
                     return
             changes = {"virtual_size": virtual_size, "boot_form": boot_form(row), **content_columns}
             changes |= {"task_id": None, "failed_import": ""}
             await images.change(db, row, now_us, status=states.ACTIVE, **changes)
             if changes["boot_form"] == states.WANTED:
                 await job_queue.add(
-                    db, library, job_queue.job(library, job_queue.CONVERT, image_id, row["owner"])
+                    db, service, job_queue.job(service, job_queue.CONVERT, image_id, row["owner"])
                 )
             await tasks.finish(db, task_id, now_us, result={"image_id": image_id})
 
@@ -119,7 +119,7 @@ class Importer:
 
         A download gets a new volume, and staged data counts against the size quota from now on.
         """
-        async with self._library.database.write() as db:
+        async with self._service.database.write() as db:
             row = await images.get(db, image_id)
             if row is None:
                 raise images.image_not_found(image_id)
@@ -129,50 +129,50 @@ class Importer:
                 await limits.check_quota(
                     db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)}
                 )
-            volume = {"volume_id": self._library.new_volume_id()} if fresh else {}
-            now_us = self._library.now_us()
+            volume = {"volume_id": self._service.new_volume_id()} if fresh else {}
+            now_us = self._service.now_us()
             return await images.move(db, row, states.IMPORTING, now_us, **volume)
 
     async def _new_image(self, task: Row) -> Row:
         base, properties = split(dict(task["input"]["image_properties"]))
-        image_id = str(base.pop("id", None) or self._library.new_id()).lower()
+        image_id = str(base.pop("id", None) or self._service.new_id()).lower()
         base.setdefault("disk_format", task["input"]["import_from_format"])
         base.setdefault("container_format", "bare")
         base.setdefault("owner", task["owner"])
         row = images.new_row(
-            image_id, self._library.now_us(), **base, properties=properties, task_id=task["id"]
+            image_id, self._service.now_us(), **base, properties=properties, task_id=task["id"]
         )
-        async with self._library.database.write() as db:
+        async with self._service.database.write() as db:
             await images.create(db, row)
             await rows.update(db, tasks.TABLE, task["id"], {"image_id": image_id})
         return await self._begin(image_id, fresh=True)
 
 
-async def with_progress(library: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
+async def with_progress(service: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
     """Yield a download's chunks, updating the task's progress every two seconds.
 
     Glance reports progress in the same way.
     """
-    count, told_us = 0, library.now_us()
+    count, told_us = 0, service.now_us()
     async for piece in download.chunks:
         yield piece
         count += len(piece)
-        now_us = library.now_us()
+        now_us = service.now_us()
         if now_us - told_us < PROGRESS_EVERY_US:
             continue
         told_us = now_us
         total_suffix = f" of {download.length // MIB}" if download.length else ""
         changes = {"message": f"Copied {count // MIB}{total_suffix} MiB", "updated_us": now_us}
-        async with library.database.write() as db:
+        async with service.database.write() as db:
             await rows.update(db, tasks.TABLE, task_id, changes)
 
 
-async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
     """Record the failure in the task. Keep staged data for a retry, but discard downloaded data."""
     task = await rows.by_id(db, tasks.TABLE, job["parameters"]["task_id"])
     if task is None:
         return
-    now_us = library.now_us()
+    now_us = service.now_us()
     await tasks.finish(db, task["id"], now_us, message=reason)
     row = await images.get(db, task["image_id"] or "")
     if row is None or row["task_id"] != task["id"]:
@@ -183,6 +183,6 @@ async def on_failure(library: Service, db: Connection, job: Row, reason: str) ->
     if row["status"] == states.IMPORTING and row["size"] is not None:
         changes["status"] = states.UPLOADING
     elif row["status"] == states.IMPORTING:
-        await job_queue.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, service, row["volume_id"])
         changes |= {"status": states.QUEUED, **EMPTY}
     await images.change(db, row, now_us, **changes)

@@ -64,17 +64,17 @@ class Claim(NamedTuple):
 class Uploader:
     """Handler of direct uploads, staged uploads and the final steps of an import."""
 
-    def __init__(self, library: Service, contents: Contents, worker: Worker[Service]) -> None:
-        self._library = library
+    def __init__(self, service: Service, contents: Contents, worker: Worker[Service]) -> None:
+        self._service = service
         self._contents = contents
         self._worker = worker
 
     async def claim(self, db: Connection, row: Row, status: str) -> Claim:
         """Reserve an image for this request's upload, or raise Fault 409."""
-        library, began_s = self._library, asyncio.get_running_loop().time()
-        volume_id = library.new_volume_id()
-        row = await images.move(db, row, status, library.now_us(), volume_id=volume_id)
-        job = job_queue.job(library, job_queue.INTAKE, row["id"], row["owner"], volume_id=volume_id)
+        service, began_s = self._service, asyncio.get_running_loop().time()
+        volume_id = service.new_volume_id()
+        row = await images.move(db, row, status, service.now_us(), volume_id=volume_id)
+        job = job_queue.job(service, job_queue.INTAKE, row["id"], row["owner"], volume_id=volume_id)
         return Claim(row, await self._worker.begin(db, job), began_s)
 
     async def upload(
@@ -85,8 +85,8 @@ class Uploader:
         Raises:
             Fault: With status 400, 409, 410, 413 or 415.
         """
-        async with self._undone(claim):
-            stored = await self.take(claim.row, chunks, size_hint)
+        async with self._roll_back_on_failure(claim):
+            stored = await self.store_data(claim.row, chunks, size_hint)
             virtual_size = await self.finish(claim.row, stored)
             content_columns = {**columns(stored), "virtual_size": virtual_size}
             await self._end(claim, states.ACTIVE, **content_columns)
@@ -95,28 +95,28 @@ class Uploader:
         self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> None:
         """Store a claimed image's data for a later import. Raises Fault like `upload`."""
-        async with self._undone(claim):
-            stored = await self.take(claim.row, chunks, size_hint)
+        async with self._roll_back_on_failure(claim):
+            stored = await self.store_data(claim.row, chunks, size_hint)
             await self._end(claim, states.UPLOADING, **columns(stored))
 
     @contextlib.asynccontextmanager
-    async def _undone(self, claim: Claim) -> AsyncIterator[None]:
+    async def _roll_back_on_failure(self, claim: Claim) -> AsyncIterator[None]:
         """Hold the intake job, and roll the upload back if it fails or is cancelled.
 
         Raises:
             Fault: 410 if the image was deleted, or 409 if this attempt was otherwise superseded.
         """
-        image_id, database = claim.row["id"], self._library.database
+        image_id, database = claim.row["id"], self._service.database
         try:
             async with (
-                job_queue.discard_on_abort(self._library, claim.row["volume_id"]),
+                job_queue.discard_on_abort(self._service, claim.row["volume_id"]),
                 self._worker.hold(claim.work, claim.began_s),
             ):
                 try:
                     yield
                 except BaseException:
                     async with database.write() as db:
-                        await undo(db, self._library, claim.work)
+                        await undo(db, self._service, claim.work)
                         await job_queue.JOBS.end(db, claim.work["id"])
                     raise
         except AttemptLost:
@@ -128,16 +128,18 @@ class Uploader:
             ) from None
 
     async def _end(self, claim: Claim, status: str, **changes: Any) -> None:
-        async with self._library.database.write() as db:
+        async with self._service.database.write() as db:
             row = await images.get(db, claim.row["id"])
             if row is None:
                 raise deleted_during_upload(claim.row["id"])
             # The size starts to count now, and other images may have used up the quota.
             await limits.check_bytes(db, row, changes["size"])
-            await images.change(db, row, self._library.now_us(), status=status, **changes)
+            await images.change(db, row, self._service.now_us(), status=status, **changes)
             await job_queue.JOBS.end(db, claim.work["id"])
 
-    async def take(self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None) -> Stored:
+    async def store_data(
+        self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None
+    ) -> Stored:
         """Write data to the new volume named in the image's row.
 
         Raises:
@@ -148,7 +150,7 @@ class Uploader:
                 row["volume_id"],
                 self._enforce_quota(row, chunks, size_hint or 0),
                 size_hint=size_hint or 0,
-                size_max=self._library.settings.image_bytes_max,
+                size_max=self._service.settings.image_bytes_max,
             )
         except Refused as error:
             if error.code == "TooLarge":
@@ -166,7 +168,7 @@ class Uploader:
         async for piece in chunks:
             count += len(piece)
             if count > room:
-                async with self._library.database.read() as db:
+                async with self._service.database.read() as db:
                     room = await limits.check_bytes(db, row, max(count, announced))
             yield piece
 
@@ -176,11 +178,11 @@ class Uploader:
         Raises:
             Fault: 415 if the data is unsafe or does not match the declared format.
         """
-        finding = await self._screened(row, stored.size)
+        finding = await self._inspect_format(row, stored.size)
         await self._contents.freeze(row["volume_id"])
         return finding.virtual_size
 
-    async def _screened(self, row: Row, size: int) -> Finding:
+    async def _inspect_format(self, row: Row, size: int) -> Finding:
         disk = await self._contents.view(row["volume_id"], frozen=False)
         try:
             finding = await inspect_volume(disk, size)
@@ -193,19 +195,19 @@ class Uploader:
         return finding
 
 
-async def undo(db: Connection, library: Service, intake: Row) -> None:
+async def undo(db: Connection, service: Service, intake: Row) -> None:
     """Return the image to `queued` and discard the volume of this upload attempt."""
     row, volume_id = await images.get(db, intake["subject_id"]), intake["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
-        await images.change(db, row, library.now_us(), status=states.QUEUED, **EMPTY)
-    await job_queue.discard(db, library, volume_id)
+        await images.change(db, row, service.now_us(), status=states.QUEUED, **EMPTY)
+    await job_queue.discard(db, service, volume_id)
 
 
-async def roll_back_abandoned(library: Service, intake: Row) -> Finish:
+async def roll_back_abandoned(service: Service, intake: Row) -> Finish:
     """Job handler that rolls back an upload whose request no longer holds the job."""
 
     async def finish(db: Connection) -> None:
-        await undo(db, library, intake)
+        await undo(db, service, intake)
 
     return finish
 

@@ -47,11 +47,11 @@ async def namespaces(db: Connection) -> list[Row]:
     return await rows.fetch_all(db, sa.select(NAMESPACES))
 
 
-async def create(db: Connection, library: Service, body: Row, *, owner: str) -> Row:
+async def create(db: Connection, service: Service, body: Row, *, owner: str) -> Row:
     """Create a namespace with the definitions in `body`, or raise Fault 409."""
-    now_us = library.now_us()
+    now_us = service.now_us()
     row = {
-        "id": library.new_id(),
+        "id": service.new_id(),
         "display_name": None,
         "description": None,
         "visibility": "private",
@@ -63,7 +63,7 @@ async def create(db: Connection, library: Service, body: Row, *, owner: str) -> 
     }
     await _create_namespace(db, row)
     for spec in body.get("resource_type_associations", []):
-        await associate(db, row, new_association(library.new_id(), row, spec, now_us))
+        await associate(db, row, new_association(service.new_id(), row, spec, now_us))
     definitions = [(OBJECT, object_spec) for object_spec in body.get("objects", [])]
     definitions += [(TAG, tag_spec) for tag_spec in body.get("tags", [])]
     definitions += [
@@ -71,7 +71,7 @@ async def create(db: Connection, library: Service, body: Row, *, owner: str) -> 
         for name, property_spec in body.get("properties", {}).items()
     ]
     for kind, spec in definitions:
-        await create_definition(db, row, new_definition(library.new_id(), row, kind, spec, now_us))
+        await create_definition(db, row, new_definition(service.new_id(), row, kind, spec, now_us))
     return row
 
 

@@ -126,17 +126,17 @@ NAMESPACES: tuple[Row, ...] = (
 )
 
 
-async def load(library: Service) -> None:
+async def load(service: Service) -> None:
     """Create the default definitions if there are no images or definitions yet."""
-    async with library.database.read() as db:
+    async with service.database.read() as db:
         if await _is_filled(db):
             return
-    async with library.database.write() as db:
+    async with service.database.write() as db:
         if await _is_filled(db):  # Another process created them first.
             return
         for body in NAMESPACES:
             shared = {"visibility": "public", "protected": True}
-            await metadefs_db.create(db, library, {**body, **shared}, owner="")
+            await metadefs_db.create(db, service, {**body, **shared}, owner="")
 
 
 async def _is_filled(db: Connection) -> bool:

@@ -30,7 +30,7 @@ class ApiClient:
             raise Unavailable("Networking", f"the Networking API returned {reply.status}")
         return reply
 
-    async def wanted(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
+    async def poll_desired_state(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
         """Long-poll for a desired state whose version differs from `known_version`.
 
         Raises:

@@ -165,7 +165,9 @@ class Dnsmasqs:
         replace(directory / CONFIG, configuration(service, directory))
         return digest("\0".join(service.files.values()))
 
-    async def settle(self, services: dict[str, Service], *, full: bool = False) -> dict[str, str]:
+    async def reconcile(
+        self, services: dict[str, Service], *, full: bool = False
+    ) -> dict[str, str]:
         """Start, reload and stop processes to match `services`, and return errors by ID.
 
         If `full` is true, leases of addresses without an owner are also removed.
@@ -182,7 +184,7 @@ class Dnsmasqs:
         self._running = frozenset(services.keys() - faults.keys())
         return faults
 
-    async def disturbed(self) -> bool:
+    async def has_drifted(self) -> bool:
         """Return True if a process that was running has exited."""
         running = self._running
         return await self._env.offload(
@@ -222,7 +224,7 @@ class Dnsmasqs:
             remaining = [line for line in lines if not away.intersection(line.split()[2:3])]
             replace(path, "".join(f"{line}\n" for line in remaining))
 
-    def bound_logs(self) -> None:
+    def truncate_logs(self) -> None:
         """Truncate large logs.
 
         Every address request from a guest can add lines, and `/run` is held in memory.

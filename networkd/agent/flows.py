@@ -68,12 +68,12 @@ class Flows:
         self._translated: dict[str, Router] = {}
         # Possible owners of connections, by namespace: (address, port) pairs behind routers, and
         # ports with their mark numbers.
-        self._held: dict[str, set[tuple[str, str]]] = {}
+        self._holders: dict[str, set[tuple[str, str]]] = {}
         self._owned: dict[str, set[tuple[str, int]]] = {}
         self._due: dict[str, tuple[str, Work, Done]] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         # Run one cleanup at a time, because reconcile passes also need threads.
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._failed: dict[str, tuple[str, str]] = {}
 
     @property
@@ -81,7 +81,7 @@ class Flows:
         """The cleanup errors, by the ID of the affected router or namespace."""
         return dict(self._failed.values())
 
-    def own(self, space: str, owners: dict[str, int]) -> None:
+    def set_ports(self, space: str, owners: dict[str, int]) -> None:
         """Record the current ports and mark numbers, and delete removed ports' connections.
 
         The first call also scans for connections left from before this agent started.
@@ -109,7 +109,7 @@ class Flows:
 
         If they changed, start deleting the stale connections.
         """
-        now, tracked = set(holders), self._held.setdefault(space, set())
+        now, tracked = set(holders), self._holders.setdefault(space, set())
         tracked |= now
         gone = tracked - now
         if gone or self._translated.get(space) != router:
@@ -121,9 +121,9 @@ class Flows:
             left = frozenset(address for address, _ in gone)
             self._start(space, router.id, partial(delete_stale, router, left), done)
 
-    def forget(self, space: str) -> None:
+    def discard_namespace(self, space: str) -> None:
         """Drop the state of a deleted namespace, whose connections were deleted with it."""
-        for by_namespace in (self._translated, self._held, self._owned, self._due, self._failed):
+        for by_namespace in (self._translated, self._holders, self._owned, self._due, self._failed):
             by_namespace.pop(space, None)
 
     def _start(self, space: str, concerns: str, work: Work, done: Done) -> None:
@@ -142,7 +142,7 @@ class Flows:
         while due := self._due.pop(space, None):
             concerns, work, done = due
             try:
-                async with self._one:
+                async with self._lock:
                     await self._env.offload(partial(call_in_namespace, space, work))
             except OSError as error:
                 if path_of(space).exists():

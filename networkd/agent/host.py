@@ -37,10 +37,10 @@ class Host:
         self._dnsmasqs = Dnsmasqs(env, host_space)
         self._metadata = metadata
         self._host_space = host_space
-        self._settled: dict[str, Namespace] = {}
-        self._seen: dict[str, ObservedNamespace] = {}
+        self._converged: dict[str, Namespace] = {}
+        self._observed: dict[str, ObservedNamespace] = {}
         # Rules observed to be loaded, by namespace.
-        self._ruled: dict[str, tuple[Table, ...]] = {}
+        self._loaded_rules: dict[str, tuple[Table, ...]] = {}
         self._clashes: dict[str, str] = {}  # Address conflicts on the machine, by network.
         self._flows = Flows(env)
         # Networks that other firewalls' chains allow out. None before the first pass and after a
@@ -48,22 +48,22 @@ class Host:
         self._nat: frozenset[str] | None = None
         self.steps = 0  # Number of steps executed so far.
 
-    async def settle(self, plan: Plan, *, full: bool) -> dict[str, str]:
+    async def reconcile(self, plan: Plan, *, full: bool) -> dict[str, str]:
         """Apply a plan to the host and return the errors by object ID."""
         if full:
-            self._settled.clear()
+            self._converged.clear()
         failed: dict[str, str] = {}
         for _ in range(PASSES_MAX):
-            failed, done = await self._round(plan)
+            failed, done = await self._reconcile_once(plan)
             if not done:
                 break
         faults = plan.faults | self._clashes | failed
-        faults |= await self._dnsmasqs.settle(plan.services, full=full)
+        faults |= await self._dnsmasqs.reconcile(plan.services, full=full)
         if self._metadata is not None:
-            faults |= await self._metadata.settle(plan.listeners)
+            faults |= await self._metadata.reconcile(plan.listeners)
         if full or plan.nat != self._nat:
             faults |= await self._allow_egress(plan)
-        self._end_flows(plan)
+        self._delete_stale_flows(plan)
         await self._remove_spaces(plan)
         return faults | self._flows.faults
 
@@ -78,26 +78,26 @@ class Host:
         self._nat = plan.nat
         return {}
 
-    def _is_ruled(self, plan: Plan, space: str) -> bool:
+    def _has_rules_loaded(self, plan: Plan, space: str) -> bool:
         """Return True if a namespace has its planned rules, even if other parts are missing."""
-        return self._ruled.get(space) == plan.spaces[space].tables
+        return self._loaded_rules.get(space) == plan.spaces[space].tables
 
-    def _end_flows(self, plan: Plan) -> None:
+    def _delete_stale_flows(self, plan: Plan) -> None:
         """Delete the connections that are no longer allowed, once the rules are loaded."""
-        if self._is_ruled(plan, plan.host_space):
-            self._flows.own(plan.host_space, plan.owners)
+        if self._has_rules_loaded(plan, plan.host_space):
+            self._flows.set_ports(plan.host_space, plan.owners)
         for space, router in plan.translations.items():
-            if self._is_ruled(plan, space):
+            if self._has_rules_loaded(plan, space):
                 self._flows.translate(space, router, plan.holders[space])
 
-    async def disturbed(self) -> bool:
+    async def has_drifted(self) -> bool:
         """Return True if the kernel state changed or a daemon exited since the last check.
 
         The check takes a few milliseconds.
         """
         try:
-            changed = await self._kernel.changed(self._settled)
-            modified = await self._kernel.disturbed(self._settled.values())
+            changed = await self._kernel.changed(self._converged)
+            modified = await self._kernel.drifted_namespaces(self._converged.values())
         except RingstackError as error:
             log.warning("failed to check the firewall rules for drift: %s", error.message)
             return True
@@ -105,31 +105,31 @@ class Host:
             log.warning(
                 "%s no longer matches the applied configuration: reconciling", name or "the machine"
             )
-            self._settled.pop(name, None)
+            self._converged.pop(name, None)
         # Guests starting and stopping also cause changes, so most of these need no repair.
         for name in changed:
-            self._settled.pop(name, None)
-        return bool(modified or changed) or await self._dnsmasqs.disturbed()
+            self._converged.pop(name, None)
+        return bool(modified or changed) or await self._dnsmasqs.has_drifted()
 
-    async def _round(self, plan: Plan) -> tuple[dict[str, str], int]:
+    async def _reconcile_once(self, plan: Plan) -> tuple[dict[str, str], int]:
         """Reconcile the unsettled namespaces once. Return the errors and the step count."""
         making: list[Step] = []
         wiring: list[Step] = []
         clean: list[Namespace] = []
         failed: dict[str, str] = {}
         for space in plan.spaces.values():
-            if self._settled.get(space.name) == space:
+            if self._converged.get(space.name) == space:
                 continue
             try:
-                observed = await self._kernel.see(space)
+                observed = await self._kernel.observe(space)
             except Unavailable as error:
                 failed[space.owner or space.name] = error.message
                 continue
             created, wired = steps(space, observed, self._host_space)
             if not any(isinstance(step, Rules) for step in created):
-                self._ruled[space.name] = space.tables
+                self._loaded_rules[space.name] = space.tables
             if observed is not None:
-                self._seen[space.name] = observed
+                self._observed[space.name] = observed
             if space.name == MACHINE and observed is not None:
                 conflicts = clashes(space, observed)
                 self._clashes = {
@@ -137,21 +137,23 @@ class Host:
                 }
             if created or wired:
                 # The namespace now matches neither its old plan nor its new one.
-                self._settled.pop(space.name, None)
+                self._converged.pop(space.name, None)
                 making += created
                 wiring += wired
             else:
                 clean.append(space)
         # Record these before executing steps. A step in another namespace can remove an interface
         # here, such as one end of a veth pair.
-        self._settled.update({space.name: space for space in clean})
-        wrong = await self._kernel.do(making)
+        self._converged.update({space.name: space for space in clean})
+        wrong = await self._kernel.execute(making)
         # Enable nothing in a namespace whose rules failed to load.
         open_spaces = {step.space for step, _ in wrong if isinstance(step, Rules)}
         # The machine's rules control which senders may use the host's tunnels.
         if MACHINE in open_spaces:
             open_spaces.add(plan.host_space)
-        wrong += await self._kernel.do(step for step in wiring if step.space not in open_spaces)
+        wrong += await self._kernel.execute(
+            step for step in wiring if step.space not in open_spaces
+        )
         self.steps += len(making) + len(wiring)
         # If an object has several failures, keep the first, which is the most informative.
         failed |= {
@@ -163,45 +165,47 @@ class Host:
     async def _remove_spaces(self, plan: Plan) -> None:
         for name in netns.list_namespaces(self._host_space):
             if name not in plan.spaces:
-                self._kernel.forget(name)
-                for by_namespace in (self._settled, self._seen, self._ruled):
+                self._kernel.discard_namespace(name)
+                for by_namespace in (self._converged, self._observed, self._loaded_rules):
                     by_namespace.pop(name, None)
-                self._flows.forget(name)
+                self._flows.discard_namespace(name)
                 try:
                     await netns.remove(name)
                 except RingstackError as error:
                     log.warning("%s could not be removed: %s", name, error.message)
 
-    def bound_logs(self) -> None:
+    def truncate_logs(self) -> None:
         """Limit the size of daemon logs, so that guests cannot fill the machine."""
-        self._dnsmasqs.bound_logs()
+        self._dnsmasqs.truncate_logs()
 
-    def wired(self, space: str, link: str) -> bool:
+    def is_wired(self, space: str, link: str) -> bool:
         """Return True if an interface existed and was up when last observed."""
-        observed = self._seen.get(space)
+        observed = self._observed.get(space)
         return observed is not None and link in observed.links and observed.links[link].up
 
-    async def introduction(self, ground: HostConfig) -> HostReport:
+    async def initial_report(self, host_config: HostConfig) -> HostReport:
         """Return the host's initial report, sent before it receives any desired state.
 
         Raises:
             Unavailable: The machine's namespace cannot be read.
         """
-        observed = await self._kernel.see(Namespace(MACHINE)) or EMPTY_NAMESPACE
-        mtus = underlay.mtus(ground, observed.links, observed.addresses)
-        return HostReport("", ground.tunnel_address, physical=dict(ground.bridges), mtus=mtus)
+        observed = await self._kernel.observe(Namespace(MACHINE)) or EMPTY_NAMESPACE
+        mtus = underlay.mtus(host_config, observed.links, observed.addresses)
+        return HostReport(
+            "", host_config.tunnel_address, physical=dict(host_config.bridges), mtus=mtus
+        )
 
-    def report(self, plan: Plan, ground: HostConfig, faults: dict[str, str]) -> HostReport:
+    def report(self, plan: Plan, host_config: HostConfig, faults: dict[str, str]) -> HostReport:
         """Return a report of the host's observed state."""
-        ports = [port for port, location in plan.ports.items() if self.wired(*location)]
-        observed = self._seen.get(MACHINE, EMPTY_NAMESPACE)
-        routers = [router for router, space in plan.routers.items() if space in self._seen]
+        ports = [port for port, location in plan.ports.items() if self.is_wired(*location)]
+        observed = self._observed.get(MACHINE, EMPTY_NAMESPACE)
+        routers = [router for router, space in plan.routers.items() if space in self._observed]
         return HostReport(
             plan.version,
-            ground.tunnel_address,
+            host_config.tunnel_address,
             tuple(ports),
             tuple(routers),
-            ground.bridges,
+            host_config.bridges,
             {key: reason for key, reason in faults.items() if key != MACHINE},
-            mtus=underlay.mtus(ground, observed.links, observed.addresses),
+            mtus=underlay.mtus(host_config, observed.links, observed.addresses),
         )

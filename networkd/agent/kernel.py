@@ -57,7 +57,7 @@ class Kernel:
         self._loaded: dict[str, LoadedTables] = {}  # By namespace.
         self._changes = Changes()
 
-    async def see(self, desired: Namespace) -> ObservedNamespace | None:
+    async def observe(self, desired: Namespace) -> ObservedNamespace | None:
         """Return the observed state of a namespace, or None if it does not exist.
 
         Raises:
@@ -76,14 +76,14 @@ class Kernel:
 
         try:
             if desired.name != MACHINE and not inside.path_of(desired.name).exists():
-                self.forget(desired.name)
+                self.discard_namespace(desired.name)
                 return None
             observed = await self._env.offload(observe_namespace)
         except (OSError, NetlinkError) as error:
             raise Unavailable("Kernel", f"{desired.name}: {error}") from None
         if not desired.tables:
             return observed
-        loaded = await self._standing(desired.name)
+        loaded = await self._unchanged_tables(desired.name)
         if loaded is None:
             tables = dict.fromkeys(await self._tables(desired), "")
             return msgspec.structs.replace(observed, tables=tables)
@@ -92,7 +92,7 @@ class Kernel:
             observed, tables=digests, loaded=tuple(loaded.tables.values())
         )
 
-    async def _standing(self, space: str) -> LoadedTables | None:
+    async def _unchanged_tables(self, space: str) -> LoadedTables | None:
         """Return the loaded tables if they are unchanged, else None. Can raise Unavailable."""
         loaded = self._loaded.get(space)
         if loaded is None:
@@ -112,10 +112,10 @@ class Kernel:
         ]
         return b"".join(done.output for done in listings)
 
-    def forget(self, space: str) -> None:
+    def discard_namespace(self, space: str) -> None:
         """Drop the cached state of a deleted namespace."""
         self._loaded.pop(space, None)
-        self._changes.forget(space)
+        self._changes.discard_namespace(space)
 
     async def changed(self, spaces: Iterable[str]) -> list[str]:
         """Return the namespaces whose interfaces, addresses or routes have changed.
@@ -125,17 +125,17 @@ class Kernel:
         looked_at = list(spaces)
         return await self._env.offload(lambda: list(filter(self._changes.has_changed, looked_at)))
 
-    async def disturbed(self, spaces: Iterable[Namespace]) -> list[str]:
+    async def drifted_namespaces(self, spaces: Iterable[Namespace]) -> list[str]:
         """Return the namespaces that are gone or whose rules or settings were altered."""
         looked_at = [space for space in spaces if space.name != MACHINE]
         modified = await self._env.offload(
-            lambda: [space.name for space in looked_at if not self._undisturbed(space)]
+            lambda: [space.name for space in looked_at if not self._is_unchanged(space)]
         )
-        if MACHINE in self._loaded and await self._standing(MACHINE) is None:
+        if MACHINE in self._loaded and await self._unchanged_tables(MACHINE) is None:
             modified.append(MACHINE)
         return modified
 
-    def _undisturbed(self, space: Namespace) -> bool:
+    def _is_unchanged(self, space: Namespace) -> bool:
         loaded = self._loaded.get(space.name)
         try:
             settings, generation = inside.call_in_namespace(
@@ -173,7 +173,7 @@ class Kernel:
             if (table_key in planned if space.name == MACHINE else table_key[1].startswith(TABLES))
         ]
 
-    async def do(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
+    async def execute(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
         """Execute steps in order and return each failed step with its error message."""
         failed: list[tuple[Step, str]] = []
         for (kind, space), group in groupby(steps, _batch_key):

@@ -52,48 +52,48 @@ class Loop:
         env: Env,
         control: ApiClient,
         host: Host,
-        ground: HostConfig,
+        host_config: HostConfig,
         memory: StateFile,
         gauges: dict[str, float],
         follow: Callable[[HostConfig], HostConfig],
     ) -> None:
         self._env = env
-        self._control = control
+        self._api = control
         self._host = host
-        self._ground = ground
-        self._memory = memory
-        self._shown = gauges  # Exported metrics.
-        self._follow = follow  # Returns the refreshed host configuration.
+        self._host_config = host_config
+        self._state_file = memory
+        self._gauges = gauges  # Exported metrics.
+        self._refresh_config = follow  # Returns the refreshed host configuration.
         self._changed = asyncio.Event()
         self.state: HostState | None = None
-        self.askers = MetadataPorts(HostState("", ""))
+        self.metadata_ports = MetadataPorts(HostState("", ""))
         self.faults: dict[str, str] = {}
         self._report: HostReport | None = None
-        self._told: dict[str, str] = {}
-        self._things: dict[str, Network | Router] = {}  # As of the last plan.
-        self._watch = Watch(env, ground.host_space, self.gone)
+        self._logged_faults: dict[str, str] = {}
+        self._planned_resources: dict[str, Network | Router] = {}  # As of the last plan.
+        self._watch = Watch(env, host_config.host_space, self.on_interface_removed)
         # Planned interfaces of the host's namespace.
-        self._wanted: frozenset[str] = frozenset()
-        self._disturbed = False
+        self._planned_links: frozenset[str] = frozenset()
+        self._drifted = False
 
-    def gone(self, name: str) -> None:
+    def on_interface_removed(self, name: str) -> None:
         """Trigger a full pass if the removed interface is part of the plan."""
-        if name in self._wanted:
-            self._disturbed = True
+        if name in self._planned_links:
+            self._drifted = True
             self._changed.set()
 
     def owner(self, network: str, address: str) -> str | None:
         """Return the ID of the port that has an address in a network, or None."""
-        return self.askers.owner(network, address)
+        return self.metadata_ports.owner(network, address)
 
-    async def follow(self) -> None:
+    async def poll_forever(self) -> None:
         """Poll the API for new desired states, forever."""
         delay_s = RETRY_S
         while True:
             try:
-                state = await self._control.wanted(self.state.version if self.state else "")
+                state = await self._api.poll_desired_state(self.state.version if self.state else "")
             except NotFound:
-                await self._introduce()
+                await self._register()
                 await asyncio.sleep(RETRY_S)
                 continue
             except RingstackError as error:
@@ -103,15 +103,15 @@ class Loop:
                 continue
             delay_s = RETRY_S
             if self.state is None or state.version != self.state.version:
-                self.state = self._memory.complete(state)
+                self.state = self._state_file.complete(state)
                 self._changed.set()
 
-    async def _introduce(self) -> None:
+    async def _register(self) -> None:
         """Register this host with the API by sending its first report."""
         with contextlib.suppress(RingstackError):
-            await self._control.report(await self._host.introduction(self._ground))
+            await self._api.report(await self._host.initial_report(self._host_config))
 
-    async def work(self) -> None:
+    async def reconcile_forever(self) -> None:
         """Run reconcile passes, forever."""
         loop = asyncio.get_running_loop()
         delay_s = RETRY_S
@@ -119,26 +119,26 @@ class Loop:
         while True:
             if self.state is None:
                 await self._changed.wait()
-            full = self._disturbed or loop.time() >= full_at
-            self._disturbed = False
+            full = self._drifted or loop.time() >= full_at
+            self._drifted = False
             if full:
                 full_at = loop.time() + FULL_PASS_S
-                self._ground = self._follow(self._ground)
+                self._host_config = self._refresh_config(self._host_config)
             self._changed.clear()
-            await self._round(full=full)
+            await self._reconcile_once(full=full)
             if full:
                 release_memory()
-            self._shown |= {
+            self._gauges |= {
                 "network_faults": float(len(self.faults)),
                 "network_steps": float(self._host.steps),
             }
             failing = bool(self.faults)
             wait_s = delay_s if failing else full_at - loop.time()
             delay_s = min(delay_s * 2, FULL_PASS_S) if failing else RETRY_S
-            if await self._hears(wait_s):
+            if await self._wait_for_work(wait_s):
                 delay_s = RETRY_S
 
-    async def _hears(self, wait_s: float) -> bool:
+    async def _wait_for_work(self, wait_s: float) -> bool:
         """Wait up to `wait_s` seconds for work.
 
         Return True if a notification arrived, or False after a timeout or a change found by
@@ -152,35 +152,35 @@ class Loop:
                 async with asyncio.timeout(max(min(left_s, DRIFT_CHECK_S), 0.0)):
                     await self._changed.wait()
             if not self._changed.is_set() and (
-                left_s <= DRIFT_CHECK_S or await self._host.disturbed()
+                left_s <= DRIFT_CHECK_S or await self._host.has_drifted()
             ):
                 return False
         return True
 
-    async def _round(self, *, full: bool) -> None:
+    async def _reconcile_once(self, *, full: bool) -> None:
         state = self.state
         assert state is not None
         try:
-            host_plan = plan(state, self._ground, self._things)
-            self._things = host_plan.things
-            self.askers = MetadataPorts(state)
-            self._wanted = frozenset(host_plan.spaces[host_plan.host_space].links)
-            self.faults = await self._host.settle(host_plan, full=full)
+            host_plan = plan(state, self._host_config, self._planned_resources)
+            self._planned_resources = host_plan.resources
+            self.metadata_ports = MetadataPorts(state)
+            self._planned_links = frozenset(host_plan.spaces[host_plan.host_space].links)
+            self.faults = await self._host.reconcile(host_plan, full=full)
             await self._watch.ensure()
         except RingstackError as error:
-            self.faults = {self._ground.host_space: error.message}
+            self.faults = {self._host_config.host_space: error.message}
             log.error("failed to configure the networks: %s", error.message)
             return
         # Keep the loop running, because the next state may succeed.
         except Exception as error:
-            self.faults = {self._ground.host_space: f"{type(error).__name__}: {error}"}
+            self.faults = {self._host_config.host_space: f"{type(error).__name__}: {error}"}
             log.exception("failed to configure the networks")
             return
-        for key in sorted(self.faults.keys() - self._told.keys()):
+        for key in sorted(self.faults.keys() - self._logged_faults.keys()):
             log.warning("%s: %s", key, self.faults[key])
-        self._told = dict(self.faults)
-        report = self._host.report(host_plan, self._ground, self.faults)
-        report = msgspec.structs.replace(report, kept=self._memory.kept)
+        self._logged_faults = dict(self.faults)
+        report = self._host.report(host_plan, self._host_config, self.faults)
+        report = msgspec.structs.replace(report, retained=self._state_file.retained)
         if report != self._report:
             self._report = report
             await self._send_report()
@@ -189,11 +189,11 @@ class Loop:
         if self._report is not None:
             # The next heartbeat resends the report.
             with contextlib.suppress(RingstackError):
-                await self._control.report(self._report)
+                await self._api.report(self._report)
 
-    async def live(self) -> None:
+    async def heartbeat_forever(self) -> None:
         """Send heartbeats and limit the size of logs that guests can fill, forever."""
         while True:
             await asyncio.sleep(HEARTBEAT_S)
-            self._host.bound_logs()
+            self._host.truncate_logs()
             await self._send_report()

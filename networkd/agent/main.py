@@ -65,14 +65,14 @@ async def serve(data: Path) -> None:
     space = host_namespace(installation)
     closed = settings.internal_port_ranges(installation, config)
     host_settings = settings.load(installation.data)
-    ground = settings.build_host_config(host_settings, config, space, closed)
+    host_config = settings.build_host_config(host_settings, config, space, closed)
     metadata = Metadata(env, api)
     host = Host(env, space, metadata)
     memory = StateFile(installation.data / FILE)
     follow = partial(settings.with_current_name_servers, settings=host_settings)
-    loop = Loop(env, ApiClient(api, config.node), host, ground, memory, gauges, follow)
+    loop = Loop(env, ApiClient(api, config.node), host, host_config, memory, gauges, follow)
     metadata.owner = loop.owner
-    works = (loop.follow(), loop.work(), loop.live())
+    works = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())
     tasks = [asyncio.create_task(work) for work in works]
     await daemon.while_running(waiting, tasks)
     for task in tasks:

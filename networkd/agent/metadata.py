@@ -80,7 +80,7 @@ class MetadataListener(NamedTuple):
     socket: socket.socket
     server: HttpServer
 
-    def stands(self, desired: Listener) -> bool:
+    def is_current(self, desired: Listener) -> bool:
         """Return True if the listener matches `desired` and its interface still exists.
 
         A socket bound to a deleted interface receives nothing, even if a new interface has the same
@@ -104,19 +104,19 @@ class Metadata:
         self._api = api
         self.owner: Owner = no_owner
         # By the ID of the port that the agent listens on.
-        self._doors: dict[str, MetadataListener] = {}
+        self._listeners: dict[str, MetadataListener] = {}
         self._free = asyncio.Semaphore(CONCURRENT_MAX)
-        self._asking: Counter[str] = Counter()  # Requests in progress, by port.
+        self._requests_by_port: Counter[str] = Counter()  # Requests in progress, by port.
 
-    async def settle(self, desired: dict[str, Listener]) -> dict[str, str]:
+    async def reconcile(self, desired: dict[str, Listener]) -> dict[str, str]:
         """Open and close listeners to match `desired`, and return errors by port ID."""
         faults: dict[str, str] = {}
-        for port_id, running in list(self._doors.items()):
-            if port_id not in desired or not running.stands(desired[port_id]):
+        for port_id, running in list(self._listeners.items()):
+            if port_id not in desired or not running.is_current(desired[port_id]):
                 await self.close(port_id)
-        for port_id in desired.keys() - self._doors.keys():
+        for port_id in desired.keys() - self._listeners.keys():
             try:
-                self._doors[port_id] = await self._open(desired[port_id])
+                self._listeners[port_id] = await self._open(desired[port_id])
             except OSError as error:
                 faults[port_id] = f"metadata: {error}"
         return faults
@@ -132,11 +132,11 @@ class Metadata:
 
     async def close(self, port_id: str) -> None:
         """Close the listener on a port."""
-        await self._doors.pop(port_id).server.stop(0.0)
+        await self._listeners.pop(port_id).server.stop(0.0)
 
     async def stop(self) -> None:
         """Close all listeners."""
-        for port_id in list(self._doors):
+        for port_id in list(self._listeners):
             await self.close(port_id)
 
     async def _handle(self, network: str, places: asyncio.Semaphore, request: Request) -> Response:
@@ -147,9 +147,9 @@ class Metadata:
             return text_response(404, "metadata not found")
         if request.method not in METHODS:
             return text_response(405, "method not allowed: metadata is read-only")
-        if self._asking[port_id] >= CONCURRENT_PER_PORT_MAX:
+        if self._requests_by_port[port_id] >= CONCURRENT_PER_PORT_MAX:
             return text_response(503, "too many concurrent requests; try again")
-        self._asking[port_id] += 1
+        self._requests_by_port[port_id] += 1
         try:
             async with asyncio.timeout(READ_S):
                 body = await request.body.read_all(BODY_BYTES_MAX)
@@ -163,8 +163,8 @@ class Metadata:
         except Refused as error:
             return text_response(413 if error.code == "EntityTooLarge" else 400, error.message)
         finally:
-            self._asking[port_id] -= 1
-            self._asking += Counter()  # Drop the entries whose count is zero.
+            self._requests_by_port[port_id] -= 1
+            self._requests_by_port += Counter()  # Drop the entries whose count is zero.
 
     async def _forward(self, port_id: str, request: Request, body: bytes) -> Response:
         method = "GET" if request.method == "HEAD" else request.method

@@ -90,15 +90,17 @@ def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
 
 
 def with_current_name_servers(
-    ground: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
+    host_config: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
 ) -> HostConfig:
     """Return the host configuration updated with the machine's current name servers.
 
     These change often on a portable machine.
     """
     if not settings.nat or settings.name_servers:
-        return ground
-    return msgspec.structs.replace(ground, name_servers=name_servers(files) or ground.name_servers)
+        return host_config
+    return msgspec.structs.replace(
+        host_config, name_servers=name_servers(files) or host_config.name_servers
+    )
 
 
 def tunnel_address(settings: Settings, config: Config) -> str:
@@ -162,6 +164,6 @@ def build_host_config(
         bridges=settings.bridges,
         nat=settings.nat,
         name_servers=(settings.name_servers or name_servers()) if settings.nat else (),
-        closed=closed_ports,
-        tracked_max=conntrack_max(),
+        closed_ports=closed_ports,
+        conntrack_max=conntrack_max(),
     )

@@ -29,23 +29,25 @@ class StateFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._raw = path.read_bytes() if path.exists() else b""
-        self._has = EMPTY_STATE
+        self._local_state = EMPTY_STATE
         # Retained ports that the last desired state did not mention.
-        self.kept: dict[str, RetainedPort] = {}
+        self.retained: dict[str, RetainedPort] = {}
         try:
-            self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else EMPTY_STATE
+            self._local_state = (
+                msgspec.json.decode(self._raw, type=HostState) if self._raw else EMPTY_STATE
+            )
         except msgspec.MsgspecError as error:
             log.error("%s cannot be read: %s", path, error)
 
     def complete(self, state: HostState) -> HostState:
         """Return the desired state plus local resources that were not explicitly removed."""
-        completed = with_retained(state, self._has)
-        self.kept, before = unlisted_ports(completed, state), self.kept
-        if self.kept.keys() - before.keys():
-            unknown = ", ".join(sorted(completed.own - state.own))
+        completed = with_retained(state, self._local_state)
+        self.retained, before = unlisted_ports(completed, state), self.retained
+        if self.retained.keys() - before.keys():
+            unknown = ", ".join(sorted(completed.local_ids - state.local_ids))
             log.warning("the desired state does not include %s: leaving them unchanged", unknown)
-        self._has = local_part(completed)
-        raw = msgspec.json.encode(self._has)
+        self._local_state = local_part(completed)
+        raw = msgspec.json.encode(self._local_state)
         if raw != self._raw:
             try:
                 write_durably(self._path, raw)

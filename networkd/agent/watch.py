@@ -99,7 +99,7 @@ class Changes:
         except OSError:  # The socket buffer overflowed.
             return True
 
-    def forget(self, space: str) -> None:
+    def discard_namespace(self, space: str) -> None:
         """Stop watching a deleted namespace."""
         if space in self._sockets:
             self._sockets.pop(space).close()

@@ -62,7 +62,14 @@ class AddressGroups(Resource):
         return [
             *super().routes(),
             Route("PUT", f"{single}/add_addresses", "add_addresses", self.add, 200, _any),
-            Route("PUT", f"{single}/remove_addresses", "remove_addresses", self.take, 200, _any),
+            Route(
+                "PUT",
+                f"{single}/remove_addresses",
+                "remove_addresses",
+                self.remove_addresses,
+                200,
+                _any,
+            ),
         ]
 
     async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
@@ -113,7 +120,7 @@ class AddressGroups(Resource):
             raise bad_request(f"An address group can have at most {ADDRESSES_MAX} addresses.")
         await rows.update(db, self.table, row["id"], {"addresses": addresses})
         await touch(db, self.service, self.table, row["id"])
-        return {"address_group": await self.answer(db, call, row["id"])}
+        return {"address_group": await self.render_one(db, call, row["id"])}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add addresses to a group, rejecting any that it already contains."""
@@ -123,7 +130,7 @@ class AddressGroups(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "add_addresses", target_of(view))
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
@@ -134,7 +141,7 @@ class AddressGroups(Resource):
                 )
             return await self._change(db, call, row, [*row["addresses"], *requested])
 
-    async def take(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_addresses(self, call: ApiRequest) -> dict[str, Any]:
         """Remove addresses from a group.
 
         Any address that is not in the group causes a 404, including one that is not a valid
@@ -146,7 +153,7 @@ class AddressGroups(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "remove_addresses", target_of(view))
             unknown = sorted(set(requested) - set(row["addresses"]))
             if unknown:

@@ -101,16 +101,16 @@ class Agents:
             Route("GET", single, "get_agent", self.show),
             Route("PUT", single, "update_agent", self.update, 200, _any),
             Route("DELETE", single, "delete_agent", self.remove, 204),
-            Route("GET", f"{single}/l3-routers", "get_l3-routers", self.routers_of),
+            Route("GET", f"{single}/l3-routers", "get_l3-routers", self.list_routers),
             Route("POST", f"{single}/l3-routers", "create_l3-router", self.add_router, 201, _any),
             Route(
                 "DELETE",
                 f"{single}/l3-routers/{{router_id}}",
                 "delete_l3-router",
-                self.drop_router,
+                self.remove_router,
                 204,
             ),
-            Route("GET", f"{single}/dhcp-networks", "get_dhcp-networks", self.networks_of),
+            Route("GET", f"{single}/dhcp-networks", "get_dhcp-networks", self.list_networks),
             Route(
                 "POST",
                 f"{single}/dhcp-networks",
@@ -123,11 +123,13 @@ class Agents:
                 "DELETE",
                 f"{single}/dhcp-networks/{{network_id}}",
                 "delete_dhcp-network",
-                self.drop_network,
+                self.remove_network,
                 204,
             ),
-            Route("GET", "/v2.0/routers/{id}/l3-agents", "get_l3-agents", self.of_router),
-            Route("GET", "/v2.0/networks/{id}/dhcp-agents", "get_dhcp-agents", self.of_network),
+            Route("GET", "/v2.0/routers/{id}/l3-agents", "get_l3-agents", self.list_for_router),
+            Route(
+                "GET", "/v2.0/networks/{id}/dhcp-agents", "get_dhcp-agents", self.list_for_network
+            ),
         ]
 
     async def _agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
@@ -183,7 +185,7 @@ class Agents:
 
     # Router scheduling.
 
-    async def routers_of(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_routers(self, call: ApiRequest) -> dict[str, Any]:
         """List the routers on an agent's host."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, L3_AGENT)
@@ -194,14 +196,14 @@ class Agents:
                 ]
             }
 
-    def _named(self, call: ApiRequest, name: str) -> str:
+    def _id_from_body(self, call: ApiRequest, name: str) -> str:
         if set(call.body) != {name}:
             raise malformed(f"Unable to find '{name}' in request body")
         return str(uuid(call.body[name], name))
 
     async def add_router(self, call: ApiRequest) -> ApiResponse:
         """Schedule a router to an agent's host. Raises a 409 fault if another host has it."""
-        name = self._named(call, "router_id")
+        name = self._id_from_body(call, "router_id")
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, L3_AGENT)
             row = await routers.get(db, name)
@@ -218,7 +220,7 @@ class Agents:
                 await agent_scheduler.assign_router(db, row, agent["host"])
         return NULL
 
-    async def drop_router(self, call: ApiRequest) -> None:
+    async def remove_router(self, call: ApiRequest) -> None:
         """Remove a router from an agent, and move it to another live host if there is one."""
         name = call.variables["router_id"]
         async with self._service.database.write() as db:
@@ -237,7 +239,7 @@ class Agents:
             async with changing(db, self._service, "router", name):
                 await agent_scheduler.assign_router(db, row, others[0] if others else "")
 
-    async def of_router(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_router(self, call: ApiRequest) -> dict[str, Any]:
         """List the L3 agent that hosts a router."""
         call.allow()
         async with self._service.database.read() as db:
@@ -261,7 +263,7 @@ class Agents:
             db, network_id
         )
 
-    async def networks_of(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_networks(self, call: ApiRequest) -> dict[str, Any]:
         """List the networks for which an agent's host serves DHCP."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
@@ -278,7 +280,7 @@ class Agents:
 
     async def add_network(self, call: ApiRequest) -> ApiResponse:
         """Schedule a network to a DHCP agent, even if its host has no guests on the network."""
-        name = self._named(call, "network_id")
+        name = self._id_from_body(call, "network_id")
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
             await networks.get(db, name)
@@ -294,7 +296,7 @@ class Agents:
             await self._service.changes.add(db, [name, agent["host"]])
         return NULL
 
-    async def drop_network(self, call: ApiRequest) -> None:
+    async def remove_network(self, call: ApiRequest) -> None:
         """Remove a network from a DHCP agent.
 
         Raises:
@@ -318,7 +320,7 @@ class Agents:
             await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
 
-    async def of_network(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_network(self, call: ApiRequest) -> dict[str, Any]:
         """List the DHCP agents that serve a network."""
         call.allow()
         async with self._service.database.read() as db:

@@ -136,7 +136,7 @@ class FloatingIps(Resource):
             "status": "ACTIVE" if row["router_id"] and router_is_up else "DOWN",
         }
 
-    async def surroundings(
+    async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Check that the external network is visible to the caller."""
@@ -159,7 +159,7 @@ class FloatingIps(Resource):
         external_port, allocated_address = await floating_ips.create_external_port(
             db, self.service, name, fixed_ip
         )
-        inside = await self._inside_of(db, context, {**values, "id": ""}, values)
+        inside = await self._resolve_target(db, context, {**values, "id": ""}, values)
         row = {
             **self.new_row(values),
             "floating_ip_address": allocated_address,
@@ -175,7 +175,7 @@ class FloatingIps(Resource):
         await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, inside.port_id)
         return str(row["id"])
 
-    async def _inside_of(
+    async def _resolve_target(
         self, db: Connection, context: RequestContext, row: Row, values: Row
     ) -> InternalTarget:
         port_id, text_ = values.get("port_id"), values.get("fixed_ip_address")
@@ -213,7 +213,7 @@ class FloatingIps(Resource):
                     "with a port.",
                 )
             if "port_id" in changes or changes.get("fixed_ip_address") is not None:
-                inside = await self._inside_of(db, context, row, association)
+                inside = await self._resolve_target(db, context, row, association)
                 columns |= {
                     "port_id": inside.port_id,
                     "fixed_ip_address": inside.address,
@@ -299,7 +299,7 @@ class Forwardings(Resource):
         "external_port_range": Attribute(optional(port_range), UNSET),
     }
 
-    def within(self, context: RequestContext) -> Conditions:
+    def scope_conditions(self, context: RequestContext) -> Conditions:
         """Restrict queries to the floating IP in the request path."""
         return [self.table.c.floatingip_id == context.variables["floatingip_id"]]
 
@@ -328,7 +328,7 @@ class Forwardings(Resource):
             raise resource_not_found("Floating IP", name)
         return row
 
-    async def surroundings(
+    async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Check that the floating IP is visible to the caller, and inherit its project."""
@@ -346,11 +346,13 @@ class Forwardings(Resource):
                 "it cannot forward ports.",
             )
         row = {**self.new_row(values), "floatingip_id": parent["id"], **port_bounds(values)}
-        await self._settle(db, context, parent, row)
+        await self._resolve_and_check(db, context, parent, row)
         await rows.insert(db, self.table, row)
         return str(row["id"])
 
-    async def _settle(self, db: Connection, context: RequestContext, parent: Row, row: Row) -> None:
+    async def _resolve_and_check(
+        self, db: Connection, context: RequestContext, parent: Row, row: Row
+    ) -> None:
         """Resolve a forwarding's internal address and router, and reject overlapping ports.
 
         Raises:
@@ -444,7 +446,7 @@ class Forwardings(Resource):
                 if changes.get(f"{side}_port") is not None:
                     sides.pop(f"{side}_port_range")
             after |= port_bounds({**sides, **changes})
-        await self._settle(db, context, parent, after)
+        await self._resolve_and_check(db, context, parent, after)
         await rows.update(db, self.table, row["id"], after)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:

@@ -32,7 +32,7 @@ class CachedSnapshot(NamedTuple):
     """The parts of a `networkd.hostsync.hosts.HostSnapshot` needed to detect changes."""
 
     version: str
-    things: frozenset[str]
+    resource_ids: frozenset[str]
     number: int
     until_s: float
 
@@ -42,9 +42,9 @@ class Hosts:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._seen: dict[str, CachedSnapshot] = {}
-        self._looking = asyncio.Semaphore(CONCURRENT_REBUILDS)
-        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # By host.
+        self._snapshots: dict[str, CachedSnapshot] = {}
+        self._rebuild_slots = asyncio.Semaphore(CONCURRENT_REBUILDS)
+        self._report_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # By host.
 
     def routes(self) -> list[Route]:
         """Return the routes for fetching state and for reporting."""
@@ -80,7 +80,7 @@ class Hosts:
         while True:
             mark, began = changes.feed.mark, loop.time()
             if not await self._is_current(name, known_version):
-                desired = await self._look(name)
+                desired = await self._build_state(name)
                 if desired.version != known_version:
                     return ApiResponse(msgspec.json.encode(desired))
             if left_s <= 0:
@@ -90,33 +90,33 @@ class Hosts:
 
     async def _is_current(self, name: str, version: str | None) -> bool:
         """Return True if the change log shows that a host's version is still current."""
-        cached = self._seen.get(name)
+        cached = self._snapshots.get(name)
         if (
             cached is None
             or cached.version != version
             or asyncio.get_running_loop().time() > cached.until_s
         ):
             return False
-        return not await self._service.changes.concerns(cached.number, cached.things)
+        return not await self._service.changes.concerns(cached.number, cached.resource_ids)
 
-    async def _look(self, name: str) -> HostState:
+    async def _build_state(self, name: str) -> HostState:
         """Build a host's desired state.
 
         Concurrency is limited, because each build is slow and one change may affect all hosts.
         """
-        async with self._looking, self._service.database.read() as db:
+        async with self._rebuild_slots, self._service.database.read() as db:
             if not await hosts.has_reported(db, name):
                 raise resource_not_found("Host", name)
             snapshot = await hosts.build_snapshot(db, self._service, name)
         # Do this before writing the rows. Otherwise a report on the previous version could treat
         # resources that the host is about to receive as deleted.
-        self._service.told.remember(snapshot.state, snapshot.number)
-        if not snapshot.state.own <= snapshot.held:
+        self._service.sent_versions.record(snapshot.state, snapshot.number)
+        if not snapshot.state.local_ids <= snapshot.known_ids:
             async with self._service.database.write() as db:
-                await sent_state.record_sent(db, name, snapshot.state.own)
+                await sent_state.record_sent(db, name, snapshot.state.local_ids)
         until_s = asyncio.get_running_loop().time() + REBUILD_EVERY_S
-        self._seen[name] = CachedSnapshot(
-            snapshot.state.version, snapshot.things, snapshot.number, until_s
+        self._snapshots[name] = CachedSnapshot(
+            snapshot.state.version, snapshot.resource_ids, snapshot.number, until_s
         )
         return snapshot.state
 
@@ -128,7 +128,7 @@ class Hosts:
         except msgspec.ValidationError as error:
             raise malformed(f"Invalid host report: {error}") from None
         service = self._service
-        async with self._hearing[name]:  # Process each host's reports in order.
+        async with self._report_locks[name]:  # Process each host's reports in order.
             async with service.database.read() as db:
                 if not await hosts.must_store_report(db, service, name, host_report):
                     return

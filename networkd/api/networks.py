@@ -154,7 +154,7 @@ class Networks(Resource):
         del context
         segment = await self._segment(db, values)
         if values["is_default"]:
-            await self._only_default(db, values, "")
+            await self._check_single_default(db, values, "")
         row = self._new_network(values, segment, await networks.get_physical_mtus(db))
         await rows.insert(db, self.table, row)
         if values["project_id"]:
@@ -190,7 +190,7 @@ class Networks(Resource):
             await networks.check_number(db, number)
         return {"kind": kind, "physical": physical or "", "number": number}
 
-    async def _only_default(self, db: Connection, values: Row, network_id: str) -> None:
+    async def _check_single_default(self, db: Connection, values: Row, network_id: str) -> None:
         """Check that a network can become the only default external network."""
         if not values.get("router:external", True):
             raise bad_request("The default network must be an external one.")
@@ -217,7 +217,7 @@ class Networks(Resource):
             await self._check_mtu_of_subnets(db, row, columns["mtu"])
         if changes.get("is_default"):
             after = {**changes, "router:external": changes.get("router:external", row["external"])}
-            await self._only_default(db, after, row["id"])
+            await self._check_single_default(db, after, row["id"])
         if row["shared"] and changes.get("shared") is False:
             await self._check_unshared(db, row)
         if "router:external" in changes:

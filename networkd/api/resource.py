@@ -94,10 +94,10 @@ class Resource:
     singular: ClassVar[str]
     plural: ClassVar[str]
     path: ClassVar[str]
-    what: ClassVar[str]  # Human-readable name, for error messages.
+    display_name: ClassVar[str]  # Human-readable name, for error messages.
     table: ClassVar[sa.Table]
     attributes: ClassVar[Mapping[str, Attribute]]
-    pushed: ClassVar[
+    sql_filters: ClassVar[
         tuple[str, ...]
     ] = ()  # Attributes with their own column, which are filtered in SQL.
     # Boolean attributes that are filtered in SQL, with their columns.
@@ -108,17 +108,17 @@ class Resource:
 
     def __init__(self, service: Service) -> None:
         self.service = service
-        self.about = self.rule or self.singular
+        self.rule_suffix = self.rule or self.singular
         names = service.policy.names
         self._hidden = [
-            (name, f"get_{self.about}:{name}")
+            (name, f"get_{self.rule_suffix}:{name}")
             for name in self.attributes
-            if name != "tags" and f"get_{self.about}:{name}" in names
+            if name != "tags" and f"get_{self.rule_suffix}:{name}" in names
         ]
 
     def routes(self) -> list[Route]:
         """Return the standard routes of the resource type."""
-        single, rule_name, many = f"{self.path}/{{id}}", self.about, self.path
+        single, rule_name, many = f"{self.path}/{{id}}", self.rule_suffix, self.path
         standard = [
             Route("GET", many, f"get_{rule_name}", self.list),
             Route("POST", many, f"create_{rule_name}", self.post, 201, _object),
@@ -138,7 +138,7 @@ class Resource:
         """
         return [self.table.c.project_id == context.identity.project_id]
 
-    def within(self, context: RequestContext) -> Conditions:
+    def scope_conditions(self, context: RequestContext) -> Conditions:
         """Return SQL conditions that restrict every query for this request."""
         del context
         return []
@@ -150,7 +150,7 @@ class Resource:
         """
         raise NotImplementedError
 
-    async def surroundings(
+    async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Return the policy attributes of a new resource that are not in the request body."""
@@ -194,7 +194,7 @@ class Resource:
         """Authorise an update of attributes on the policy target `current`, or raise 403."""
         target = {**current, **{name: value for name, value in changes.items() if name != "shared"}}
         owned = {**target, "project_id": current["project_id"]}
-        self.permit(context, f"update_{self.about}", owned)
+        self.permit(context, f"update_{self.rule_suffix}", owned)
         self._permit_attributes(context, "update", changes, target)
 
     def _permit_attributes(
@@ -206,7 +206,7 @@ class Resource:
     ) -> None:
         names = self.service.policy.names
         for name, value in values.items():
-            rule = f"{verb}_{self.about}:{name}"
+            rule = f"{verb}_{self.rule_suffix}:{name}"
             if rule not in names:
                 continue
             if verb == "create" and value == self.attributes[name].default:
@@ -239,7 +239,7 @@ class Resource:
                 decisions[about] = context.is_allowed(rule, of=target)
             return decisions[about]
 
-        if not may(f"get_{self.about}"):
+        if not may(f"get_{self.rule_suffix}"):
             return None
         hidden = [name for name, rule in self._hidden if not may(rule)]
         return {name: value for name, value in view.items() if name not in hidden}
@@ -263,25 +263,29 @@ class Resource:
 
     async def row(self, db: Connection, context: RequestContext, name: str) -> Row:
         """Return a row that the caller may see, or raise a 404 fault."""
-        row, _ = await self.seen(db, context, name)
+        row, _ = await self.get_with_view(db, context, name)
         return row
 
-    async def seen(self, db: Connection, context: RequestContext, name: str) -> tuple[Row, View]:
+    async def get_with_view(
+        self, db: Connection, context: RequestContext, name: str
+    ) -> tuple[Row, View]:
         """Return a row that the caller may see with its full view, or raise a 404 fault."""
         context.absence_is_open = True
-        statement = sa.select(self.table).where(self.table.c.id == name, *self.within(context))
+        statement = sa.select(self.table).where(
+            self.table.c.id == name, *self.scope_conditions(context)
+        )
         row = await rows.fetch_one(db, statement)
         if row is not None:
             view = (await self.render_views(db, [row]))[0]
             if self._visible(context, view, {}) is not None:
                 return row, view
-        raise resource_not_found(self.what, name)
+        raise resource_not_found(self.display_name, name)
 
-    async def answer(self, db: Connection, context: RequestContext, name: str) -> View:
+    async def render_one(self, db: Connection, context: RequestContext, name: str) -> View:
         """Return the caller's view of a row, for the response to a change."""
-        return (await self.answers(db, context, [name]))[0]
+        return (await self.render_many(db, context, [name]))[0]
 
-    async def answers(
+    async def render_many(
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> Sequence[View]:
         """Return the caller's views of rows, in the order of `names`."""
@@ -298,15 +302,15 @@ class Resource:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Return one page of the resources that the caller may see."""
         call.allowed = True
-        attribute_names = self.known()
+        attribute_names = self.filterable_attributes()
         query = parse_list_query(call.query.fields, attribute_names)
         await self.prepare(call)
-        conditions = list(self.within(call))
+        conditions = list(self.scope_conditions(call))
         if not call.is_allowed("context_is_admin"):
             conditions.append(sa.or_(*self.visibility_conditions(call)))
         for name, values in query.filters.items():
             column = "project_id" if name == "tenant_id" else name
-            if column in {"id", "project_id", *self.pushed}:
+            if column in {"id", "project_id", *self.sql_filters}:
                 conditions.append(self.table.c[column].in_(values))
             elif name in self.flags:
                 booleans = [parse_boolean(value, name) for value in values]
@@ -323,7 +327,7 @@ class Resource:
         ]
         return list_response(call, self.plural, page(views, query))
 
-    def known(self) -> set[str]:
+    def filterable_attributes(self) -> set[str]:
         """Return the attribute names that lists can filter and sort by."""
         return set(self.attributes)
 
@@ -331,7 +335,7 @@ class Resource:
         """Return one resource."""
         await self.prepare(call)
         async with self.service.database.read() as db:
-            _, view = await self.seen(db, call, call.variables["id"])
+            _, view = await self.get_with_view(db, call, call.variables["id"])
         call.allowed = True
         fields = frozenset(value for name, value in call.query.fields if name == "fields")
         return {self.singular: select_fields(self._visible(call, view, {}) or view, fields)}
@@ -341,24 +345,24 @@ class Resource:
         call.absence_is_open = True
         await self.prepare(call)
         many = set(call.body) == {self.plural}
-        items = call.body[self.plural] if many else [self._inside(call)]
+        items = call.body[self.plural] if many else [self._unwrap_body(call)]
         if not isinstance(items, list) or not items:
             raise malformed("Resources required")
         if len(items) > BULK_MAX:
             raise bad_request(f"At most {BULK_MAX} resources can be created in one request.")
-        requests = [self._asked(call, item) for item in items]
+        requests = [self._parse_create_body(call, item) for item in items]
         async with self.service.database.write() as db:
-            names = await self.make(db, call, requests)
+            names = await self.create_checked(db, call, requests)
             await notify_hosts(db, self.service, self.singular, *names)
-            created = await self.answers(db, call, names)
+            created = await self.render_many(db, call, names)
         return {self.plural: created} if many else {self.singular: created[0]}
 
-    def _inside(self, call: ApiRequest) -> Any:
+    def _unwrap_body(self, call: ApiRequest) -> Any:
         if set(call.body) != {self.singular}:
             raise malformed(f"Unable to find '{self.singular}' in request body")
         return call.body[self.singular]
 
-    def _asked(self, call: ApiRequest, item: Any) -> tuple[Row, Sequence[str]]:
+    def _parse_create_body(self, call: ApiRequest, item: Any) -> tuple[Row, Sequence[str]]:
         """Return a new resource's normalised values and the attribute names in its body.
 
         An invalid body raises a 400 fault.
@@ -373,7 +377,7 @@ class Resource:
         values["project_id"] = project_id
         return values, list(body)
 
-    async def make(
+    async def create_checked(
         self, db: Connection, context: RequestContext, requests: Sequence[tuple[Row, Sequence[str]]]
     ) -> Sequence[str]:
         """Check policy and quota, create resources and return their IDs.
@@ -391,12 +395,12 @@ class Resource:
         for values, names in requests:
             project_id = values["project_id"]
             counts[project_id] += 1
-            around = await self.surroundings(db, context, values)
+            around = await self.policy_attributes(db, context, values)
             target = {**values, "tenant_id": project_id, **around}
             about = repr((names, target))
             if about not in permitted:
                 permitted.add(about)
-                self.permit(context, f"create_{self.about}", target)
+                self.permit(context, f"create_{self.rule_suffix}", target)
                 explicit = {name: values[name] for name in names}
                 self._permit_attributes(context, "create", explicit, target)
         if self.quota:
@@ -406,19 +410,19 @@ class Resource:
 
     async def put(self, call: ApiRequest) -> dict[str, Any]:
         """Update one resource."""
-        item = self._inside(call)
+        item = self._unwrap_body(call)
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
         changes = decode_attributes(self.attributes, item, new=False)
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             call.absence_is_open = False
             self.permit_change(call, target_of(view), changes)
             check_revision(call, row)
             async with self._changing(db, row["id"], changes):
                 await self.update(db, call, row, changes)
             await touch(db, self.service, self.table, row["id"])
-            return {self.singular: await self.answer(db, call, row["id"])}
+            return {self.singular: await self.render_one(db, call, row["id"])}
 
     def _changing(
         self, db: Connection, name: str, changes: Row
@@ -434,8 +438,8 @@ class Resource:
     async def remove(self, call: ApiRequest) -> None:
         """Delete one resource."""
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
-            self.permit(call, f"delete_{self.about}", target_of(view))
+            row, view = await self.get_with_view(db, call, call.variables["id"])
+            self.permit(call, f"delete_{self.rule_suffix}", target_of(view))
             check_revision(call, row)
             async with changing(db, self.service, self.singular, row["id"]):
                 await self.delete(db, call, row)

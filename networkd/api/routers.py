@@ -189,12 +189,12 @@ class Routers(Resource):
     # Interfaces.
 
     async def _for_action(self, db: Connection, call: ApiRequest) -> Row:
-        row, view = await self.seen(db, call, call.variables["id"])
+        row, view = await self.get_with_view(db, call, call.variables["id"])
         self.permit(call, call.route.rule, target_of(view))
         check_revision(call, row)
         return row
 
-    def _named(self, call: ApiRequest) -> tuple[str | None, str | None]:
+    def _parse_interface_ids(self, call: ApiRequest) -> tuple[str | None, str | None]:
         unknown = sorted(set(call.body) - {"subnet_id", "port_id"})
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
@@ -234,7 +234,7 @@ class Routers(Resource):
 
     async def add_interface(self, call: ApiRequest) -> dict[str, Any]:
         """Add a router interface by port, or by subnet using the subnet's gateway address."""
-        subnet_id, port_id = self._named(call)
+        subnet_id, port_id = self._parse_interface_ids(call)
         if subnet_id and port_id:
             raise bad_request("Cannot specify both subnet-id and port-id")
         name = call.variables["id"]
@@ -266,7 +266,7 @@ class Routers(Resource):
 
     async def remove_interface(self, call: ApiRequest) -> dict[str, Any]:
         """Remove a router interface identified by subnet, port or both."""
-        subnet_id, port_id = self._named(call)
+        subnet_id, port_id = self._parse_interface_ids(call)
         name = call.variables["id"]
         async with (
             self.service.database.write() as db,
@@ -317,7 +317,7 @@ class Routers(Resource):
         return await self._change_routes(call, add=False)
 
     async def _change_routes(self, call: ApiRequest, *, add: bool) -> dict[str, Any]:
-        item = self._inside(call)
+        item = self._unwrap_body(call)
         if not isinstance(item, dict) or set(item) != {"routes"}:
             raise malformed("The body must be a router with its routes.")
         requested = ROUTES(item["routes"], "routes")
@@ -334,7 +334,7 @@ class Routers(Resource):
             else:
                 await rows.update(db, self.table, row["id"], {"routes": after})
             await touch(db, self.service, self.table, row["id"])
-            return {"router": await self.answer(db, call, row["id"])}
+            return {"router": await self.render_one(db, call, row["id"])}
 
 
 def _route(route: dict[str, str]) -> tuple[Net, str]:

@@ -196,7 +196,7 @@ class SecurityGroupRules(Resource):
                 homes[name] = await rows.by_id(db, table, name) or {}
         return [rule_view(row, homes[row["security_group_id"]]) for row in rule_rows]
 
-    async def surroundings(
+    async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Check that the security group is visible, and inherit its project."""

@@ -76,7 +76,14 @@ class SubnetPools(Resource):
         return [
             *super().routes(),
             Route("PUT", f"{single}/add_prefixes", "add_prefixes", self.add, 200, _any),
-            Route("PUT", f"{single}/remove_prefixes", "remove_prefixes", self.take, 200, _any),
+            Route(
+                "PUT",
+                f"{single}/remove_prefixes",
+                "remove_prefixes",
+                self.remove_prefixes,
+                200,
+                _any,
+            ),
         ]
 
     def visibility_conditions(self, context: RequestContext) -> Conditions:
@@ -124,11 +131,11 @@ class SubnetPools(Resource):
         }
         row["prefixes"] = subnets.check_prefixes(row)
         if row["is_default"]:
-            await self._only_default(db, row)
+            await self._check_single_default(db, row)
         await rows.insert(db, self.table, row)
         return str(row["id"])
 
-    async def _only_default(self, db: Connection, row: Row) -> None:
+    async def _check_single_default(self, db: Connection, row: Row) -> None:
         table = self.table
         others = (
             table.c.is_default,
@@ -161,7 +168,7 @@ class SubnetPools(Resource):
                 "IllegalSubnetPoolPrefixUpdate",
             )
         if changes.get("is_default"):
-            await self._only_default(db, after)
+            await self._check_single_default(db, after)
         await rows.update(db, self.table, row["id"], columns)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
@@ -192,16 +199,16 @@ class SubnetPools(Resource):
         """Add prefixes to a subnet pool."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "add_prefixes", target_of(view))
             check_revision(call, row)
             return await self._change(db, row, [*row["prefixes"], *requested])
 
-    async def take(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_prefixes(self, call: ApiRequest) -> dict[str, Any]:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "remove_prefixes", target_of(view))
             check_revision(call, row)
             rest = subtract_prefixes(row["prefixes"], requested)

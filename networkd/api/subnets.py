@@ -83,12 +83,12 @@ class Subnets(Resource):
         "shared": READ_ONLY,
     }
 
-    def known(self) -> set[str]:
+    def filterable_attributes(self) -> set[str]:
         """Return the filterable attributes.
 
         They include `shared`, although sharing is a property of the network.
         """
-        return super().known() - {"prefixlen", "use_default_subnetpool"}
+        return super().filterable_attributes() - {"prefixlen", "use_default_subnetpool"}
 
     def visibility_conditions(self, context: RequestContext) -> Conditions:
         """Return the visibility conditions for subnets.
@@ -141,7 +141,7 @@ class Subnets(Resource):
             "_target": {"network:project_id": home["project_id"]},
         }
 
-    async def surroundings(
+    async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Check that the network is visible, and return its policy attributes."""
@@ -157,7 +157,7 @@ class Subnets(Resource):
         """
         subnet_ids = [await self.create(db, context, item) for item in items]
         for network_id in {item["network_id"] for item in items}:
-            await self._follow(db, network_id)
+            await self._update_network(db, network_id)
         return subnet_ids
 
     async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
@@ -201,7 +201,7 @@ class Subnets(Resource):
             await routers.address_gateways(db, row)
         return str(row["id"])
 
-    async def _follow(self, db: Connection, network_id: str) -> None:
+    async def _update_network(self, db: Connection, network_id: str) -> None:
         await agent_scheduler.refresh_dhcp(db, self.service, network_id)
         await touch(db, self.service, network.network, network_id)
 
@@ -233,7 +233,7 @@ class Subnets(Resource):
         """Delete a subnet, unless ports have addresses in it."""
         del context
         await subnets.remove(db, self.service, row)
-        await self._follow(db, row["network_id"])
+        await self._update_network(db, row["network_id"])
 
 
 async def visible_network(db: Connection, context: RequestContext, network_id: str) -> Row:

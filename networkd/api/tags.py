@@ -34,7 +34,7 @@ class Tags:
 
     def routes(self) -> list[Route]:
         """Return the tag routes."""
-        about = self._kind.about
+        about = self._kind.rule_suffix
         tag_routes = []
         for path in dict.fromkeys((self._kind.path, self._kind.path.replace("-", "_"))):
             many, single = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
@@ -50,7 +50,7 @@ class Tags:
         return tag_routes
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        row, view = await self._kind.seen(db, call, call.variables["id"])
+        row, view = await self._kind.get_with_view(db, call, call.variables["id"])
         self._kind.permit(call, call.route.rule, target_of(view))
         return row
 
@@ -66,10 +66,10 @@ class Tags:
             raise malformed("Invalid tags body")
         return tags_in_order(call.body["tags"], "tags")
 
-    def _named(self, call: ApiRequest) -> str:
+    def _tag_from_path(self, call: ApiRequest) -> str:
         return str(TAG(call.variables["tag"], "tag"))
 
-    def _absent(self, tag: str) -> NetworkFault:
+    def _tag_not_found(self, tag: str) -> NetworkFault:
         return NetworkFault(404, "TagNotFound", f"Tag {tag[:80]} could not be found.")
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -103,11 +103,11 @@ class Tags:
         async with self._service.database.read() as db:
             row = await self._row(db, call)
         if call.variables["tag"] not in row["tags"]:
-            raise self._absent(call.variables["tag"])
+            raise self._tag_not_found(call.variables["tag"])
 
     async def add(self, call: ApiRequest) -> None:
         """Add one tag to a resource."""
-        tag = self._named(call)
+        tag = self._tag_from_path(call)
         async with self._service.database.write() as db:
             row = await self._row(db, call)
             if tag not in row["tags"]:
@@ -119,7 +119,7 @@ class Tags:
         async with self._service.database.write() as db:
             row = await self._row(db, call)
             if tag not in row["tags"]:
-                raise self._absent(tag)
+                raise self._tag_not_found(tag)
             await self._put(
                 db, call, row, [existing for existing in row["tags"] if existing != tag]
             )

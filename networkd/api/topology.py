@@ -64,15 +64,15 @@ class Topology:
         name = self._project(call)
         dry = any(pair == ("fields", "dry-run") for pair in call.query.fields)
         async with self._service.database.write() as db:
-            topology_row = await self._made(db, call, name)
+            topology_row = await self._find_topology(db, call, name)
             if topology_row is None:
                 outside, pools = await self._requirements(db)
                 if dry:
-                    return self._told(name, "dry-run=pass")
+                    return self._render(name, "dry-run=pass")
                 topology_row = await self._create(db, call, name, (outside, pools))
-            return self._told(name, "dry-run=pass" if dry else topology_row["network_id"])
+            return self._render(name, "dry-run=pass" if dry else topology_row["network_id"])
 
-    async def _made(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
+    async def _find_topology(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
         """Return the project's topology row, or None.
 
         If its network has been deleted, the stale topology is removed so that a new one can be
@@ -88,7 +88,7 @@ class Topology:
         await rows.delete(db, TABLE, TABLE.c.project_id == name)
         return None
 
-    def _told(self, name: str, topology_id: str) -> dict[str, Any]:
+    def _render(self, name: str, topology_id: str) -> dict[str, Any]:
         return {
             "auto_allocated_topology": {"id": topology_id, "project_id": name, "tenant_id": name}
         }
@@ -97,12 +97,12 @@ class Topology:
         outside = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
         pools = await rows.filter_by(db, POOLS, is_default=True, shared=True)
         if not outside:
-            raise self._impossible("No default router:external network")
+            raise self._allocation_failure("No default router:external network")
         if not pools:
-            raise self._impossible("No default subnetpools defined")
+            raise self._allocation_failure("No default subnetpools defined")
         return outside[0], pools
 
-    def _impossible(self, reason: str) -> NetworkFault:
+    def _allocation_failure(self, reason: str) -> NetworkFault:
         return NetworkFault(
             409,
             "AutoAllocationFailure",

@@ -55,8 +55,8 @@ class Rows(NamedTuple):
     members: Mapping[str, tuple[str, ...]]  # Member addresses, by security group.
     tunnels: Mapping[str, str]  # Tunnel addresses, by host.
     # Hosts with retained ports that the database lacks, by network.
-    keepers: Mapping[str, set[str]]
-    held: frozenset[str]  # Ports and routers that the host is known to have.
+    retaining_hosts: Mapping[str, set[str]]
+    known_ids: frozenset[str]  # Ports and routers that the host is known to have.
 
 
 def compose(host: str, rows: Rows) -> HostState:
@@ -69,7 +69,7 @@ def compose(host: str, rows: Rows) -> HostState:
         tuple(_group(rows, rows.groups[name]) for name in sorted(rows.groups)),
         {name: tuple(sorted(rows.members[name])) for name in sorted(rows.members)},
     )
-    state = msgspec.structs.replace(state, gone=tuple(sorted(rows.held - state.own)))
+    state = msgspec.structs.replace(state, gone=tuple(sorted(rows.known_ids - state.local_ids)))
     digest = hashlib.sha256(msgspec.json.encode(state)).hexdigest()[:32]
     return msgspec.structs.replace(state, version=digest)
 
@@ -90,7 +90,7 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
         for name in sorted(rows.subnets)
         if rows.subnets[name]["network_id"] == row["id"]
     ]
-    elsewhere = {port["host"] for port in ports} | rows.keepers.get(row["id"], set())
+    elsewhere = {port["host"] for port in ports} | rows.retaining_hosts.get(row["id"], set())
     elsewhere -= {host, ""}
     dhcp_port_ids = [
         port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host
@@ -144,7 +144,7 @@ def _port(rows: Rows, row: Row) -> Port:
         device_id=row["device_id"],
         host=row["host"],
         up=row["admin_state_up"],
-        guarded=row["port_security_enabled"],
+        port_security=row["port_security_enabled"],
         pairs=tuple(
             AllowedPair(pair["mac_address"], pair["ip_address"])
             for pair in row["allowed_address_pairs"]
@@ -156,7 +156,7 @@ def _port(rows: Rows, row: Row) -> Port:
         ),
         hostname=row["dns_name"],
         project_id=row["project_id"],
-        named_us=row["dns_name_set_us"] if row["dns_name"] else 0,
+        hostname_set_us=row["dns_name_set_us"] if row["dns_name"] else 0,
     )
 
 

@@ -34,15 +34,16 @@ async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]
 class HostSnapshot(NamedTuple):
     """A host's desired state as of change `number`, with the IDs that it depends on.
 
-    The state stays valid until one of `things` changes.
+    The state stays valid until one of `resource_ids` changes.
 
-    `held` lists the ports and routers previously sent to the host (`networkd.hostsync.sent_state`).
+    `known_ids` lists the ports and routers previously sent to the host
+    (`networkd.hostsync.sent_state`).
     """
 
     state: HostState
-    things: frozenset[str]
+    resource_ids: frozenset[str]
     number: int
-    held: frozenset[str]
+    known_ids: frozenset[str]
 
 
 async def build_snapshot(db: Connection, service: Service, name: str) -> HostSnapshot:
@@ -115,8 +116,8 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
                 row["host"]: row["tunnel_address"]
                 for row in await rows.fetch_all(db, sa.select(HOSTS))
             },
-            held=has,
-            keepers=await sent_state.retaining_hosts(db),
+            known_ids=has,
+            retaining_hosts=await sent_state.retaining_hosts(db),
         ),
     )
     dependencies = frozenset(
@@ -189,7 +190,7 @@ def _columns(report: HostReport, now_us: int) -> Row:
         "physical": report.physical,
         "mtus": report.mtus,
         "faults": report.faults,
-        "retained": msgspec.to_builtins(report.kept),
+        "retained": msgspec.to_builtins(report.retained),
         "heartbeat_us": now_us,
     }
 
@@ -230,18 +231,18 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     )
     moved = await _reschedule_routers(db, service)
     if report.version:  # A report without a version only registers the agent.
-        await quarantine.release(db, service.told, name, report)
-        await sent_state.purge_removed(db, service.told, name, report)
+        await quarantine.release(db, service.sent_versions, name, report)
+        await sent_state.purge_removed(db, service.sent_versions, name, report)
         if columns["retained"] != (before["retained"] if before else {}):
             await service.changes.add(
-                db, {retained.network_id for retained in report.kept.values()} | {name}
+                db, {retained.network_id for retained in report.retained.values()} | {name}
             )
-        await quarantine.add_retained(db, name, report.kept)
+        await quarantine.add_retained(db, name, report.retained)
         previous_ids = {*before["ports"], *before["routers"]} if before else set()
         if (
             {*report.ports, *report.routers}
             - previous_ids
-            - service.told.resource_ids(name, report.version)
+            - service.sent_versions.resource_ids(name, report.version)
         ):
             # The host reported a port or router that may have moved elsewhere.
             await service.changes.add(db, [name])
@@ -286,7 +287,7 @@ async def _set_statuses(db: Connection, service: Service, name: str, report: Hos
             await rows.update(db, table, row["id"], {"up": up})
     active_routers = {row["id"] for row in router_rows if row["id"] in report.routers}
     for row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
-        was_sent = service.told.may_know(name, report.version, row["id"])
+        was_sent = service.sent_versions.may_contain(name, report.version, row["id"])
         wired = was_sent and _is_wired(row, report, active_routers)
         event = (PortEvent.WIRED if wired else PortEvent.UNWIRED).value
         if row["status"] in event.sources:

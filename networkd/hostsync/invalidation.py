@@ -1,6 +1,7 @@
 """Notification of hosts about changes to their desired state.
 
-Only hosts whose state depends on a changed resource are woken (see `networkd.hostsync.hosts.build_snapshot`).
+Only hosts whose state depends on a changed resource are woken (see
+`networkd.hostsync.hosts.build_snapshot`).
 """
 
 from __future__ import annotations

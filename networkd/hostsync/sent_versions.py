@@ -18,7 +18,7 @@ VERSIONS_MAX = 16
 class Version(NamedTuple):
     """The ports and routers of one sent state, and the last change number it includes."""
 
-    things: frozenset[str]
+    resource_ids: frozenset[str]
     number: int
 
 
@@ -28,12 +28,12 @@ class SentVersions:
     def __init__(self) -> None:
         self._hosts: dict[str, OrderedDict[str, Version]] = {}
 
-    def remember(self, state: HostState, number: int) -> None:
+    def record(self, state: HostState, number: int) -> None:
         """Record that a state is being sent to a host, or that the host already has it."""
         versions = self._hosts.setdefault(state.host, OrderedDict())
         all_ports = (port for network in state.networks for port in network.ports)
         ports = frozenset(port.id for port in all_ports if port.host == state.host)
-        versions[state.version] = Version(ports | state.own, number)
+        versions[state.version] = Version(ports | state.local_ids, number)
         versions.move_to_end(state.version)
         while len(versions) > VERSIONS_MAX:
             versions.popitem(last=False)
@@ -42,15 +42,15 @@ class SentVersions:
         versions = self._hosts.get(host)
         return None if versions is None else versions.get(version)
 
-    def may_know(self, host: str, version: str, port_id: str) -> bool:
+    def may_contain(self, host: str, version: str, port_id: str) -> bool:
         """Return True if a version contained a port, or if the version is unknown."""
         sent = self._version(host, version)
-        return sent is None or port_id in sent.things
+        return sent is None or port_id in sent.resource_ids
 
     def resource_ids(self, host: str, version: str) -> frozenset[str]:
         """Return the ports and routers of a version, or an empty set if it is unknown."""
         sent = self._version(host, version)
-        return frozenset() if sent is None else sent.things
+        return frozenset() if sent is None else sent.resource_ids
 
     def number(self, host: str, version: str) -> int:
         """Return the last change number included in a version, or 0 if it is unknown."""
@@ -62,4 +62,4 @@ class SentVersions:
         versions = self._hosts.get(host)
         if not versions or next(reversed(versions)) != version:
             return None
-        return versions[version].things
+        return versions[version].resource_ids

@@ -1,9 +1,9 @@
 """Address allocation for ports, and validation of subnet ranges. Pure.
 
-A subnet is modelled as a `AddressSpace`: a network, its allocation pools, and whether hosts autoconfigure
-their addresses. Autoconfiguration is SLAAC (RFC 4862), which combines the prefix with the modified
-EUI-64 of the MAC. Addresses are chosen inside the transaction that stores them, so no two ports get
-the same one.
+A subnet is modelled as an `AddressSpace`: a network, its allocation pools, and whether hosts
+autoconfigure their addresses. Autoconfiguration is SLAAC (RFC 4862), which combines the prefix with
+the modified EUI-64 of the MAC. Addresses are chosen inside the transaction that stores them, so no
+two ports get the same one.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class FixedIp(NamedTuple):
 class AddressRequest(NamedTuple):
     """The port for which addresses are allocated.
 
-    `own` lists its current addresses, which it may keep. `port_id` is set only for an existing
+    `current` lists its current addresses, which it may keep. `port_id` is set only for an existing
     port.
     """
 
     network_id: str
     mac: str
     owner: str = ""
-    own: tuple[FixedIp, ...] = ()
+    current: tuple[FixedIp, ...] = ()
     port_id: str = ""
 
 
@@ -160,7 +160,8 @@ def check_pools(
                 "OverlappingAllocationPools",
                 "Found overlapping allocation pools: "
                 f"{format_address(before[0], net)}-{format_address(before[1], net)} "
-                f"{format_address(after[0], net)}-{format_address(after[1], net)} for subnet {net}.",
+                f"{format_address(after[0], net)}-{format_address(after[1], net)} "
+                f"for subnet {net}.",
             )
     return [
         {"start": format_address(low, net), "end": format_address(high, net)}
@@ -225,7 +226,7 @@ def _allocated(
     requested: Sequence[Mapping[str, str]] | None,
     request: AddressRequest,
 ) -> list[FixedIp]:
-    for choice in request.own:
+    for choice in request.current:
         used.get(choice.subnet_id, set()).discard(number(choice.address))
     chosen: list[FixedIp] = []
     if requested is None:
@@ -269,7 +270,7 @@ def _from_pools(
     fitting: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
 ) -> FixedIp:
     for space in fitting:
-        for current in request.own:
+        for current in request.current:
             value = number(current.address)
             if current.subnet_id == space.id and value not in used[space.id]:
                 return _reserve(space, used, value, request)

@@ -55,13 +55,13 @@ def marked(half: int, number: int) -> tuple[str, str]:
     )
 
 
-def _limits(number: int, tracked_max: int) -> list[str]:
-    """Return a project's set and chain, for a conntrack table of `tracked_max` entries."""
-    bucket_count = max(tracked_max // SHARE // PART_MAX, 1)
+def _limits(number: int, conntrack_max: int) -> list[str]:
+    """Return a project's set and chain, for a conntrack table of `conntrack_max` entries."""
+    bucket_count = max(conntrack_max // SHARE // PART_MAX, 1)
     # A power of two, because a mask selects the bucket.
     parts = min(1 << (bucket_count.bit_length() - 1), PARTS_MAX)
-    part = max(tracked_max // SHARE // parts, 1)
-    rate = max(tracked_max // SHARE // CLOSED_S, 1)
+    part = max(conntrack_max // SHARE // parts, 1)
+    rate = max(conntrack_max // SHARE // CLOSED_S, 1)
     return [
         f"set h_{number} {{ typeof ct id; size {parts}; flags dynamic; }}",
         f"chain c_{number} {{",
@@ -98,7 +98,7 @@ def table(
     ports: Mapping[str, Port],
     numbers: Mapping[str, int],
     networks: Iterable[Network],
-    tracked_max: int,
+    conntrack_max: int,
     legs: Mapping[str, tuple[str, str]] = MappingProxyType({}),
 ) -> Table:
     """Return the table that enforces connection limits.
@@ -121,12 +121,14 @@ def table(
     lines: list[str] = []
     began, spoken_to = [], []
     for number in sorted(payers.values()):
-        lines += _limits(number, tracked_max)
+        lines += _limits(number, conntrack_max)
     for port_id, port in sorted(ports.items()):
         number, payer = numbers[port_id], payers[guests[port_id]]
-        if not port.guarded:
+        if not port.port_security:
             lines += _unsecured_port_chains(number, payer)
-        first, second = (f"c_{payer}",) * 2 if port.guarded else (f"b_{number}", f"s_{number}")
+        first, second = (
+            (f"c_{payer}",) * 2 if port.port_security else (f"b_{number}", f"s_{number}")
+        )
         began.append(f"{number << 16:#010x} : goto {first}")
         spoken_to.append(f"{number:#010x} : goto {second}")
     for port_id, share_key in sorted(routers.items()):

@@ -70,8 +70,8 @@ def host_names(network: Network) -> dict[str, str]:
     shared network, one tenant therefore cannot impersonate another.
 
     Names generated from addresses cannot be claimed. Only the network's owner may use fully
-    qualified names and the names in `RESERVED_HOST_NAMES`. A claim includes the name's first label, because
-    DHCP also answers for it.
+    qualified names and the names in `RESERVED_HOST_NAMES`. A claim includes the name's first label,
+    because DHCP also answers for it.
     """
     generated = {
         default_host_name(fixed_ip.address) for port in network.ports for fixed_ip in port.addresses
@@ -83,7 +83,7 @@ def host_names(network: Network) -> dict[str, str]:
     project_by_name: dict[str, str] = {}
     granted: dict[str, str] = {}
     claims = [port for port in network.ports if port.hostname]
-    for port in sorted(claims, key=lambda claimant: (foreign(claimant), claimant.named_us)):
+    for port in sorted(claims, key=lambda claimant: (foreign(claimant), claimant.hostname_set_us)):
         name = port.hostname.lower()
         project = port.project_id or port.id
         claimed = {name.removesuffix("."), name.partition(".")[0]}

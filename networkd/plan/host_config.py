@@ -15,8 +15,8 @@ class HostConfig(msgspec.Struct, frozen=True):
     network ends in the machine, which holds its gateway address. With `nat`, the machine also
     masquerades that network's outbound traffic.
 
-    `name_servers` are the upstream DNS servers. `closed` lists the TCP port ranges of the machine
-    that guests must not reach.
+    `name_servers` are the upstream DNS servers. `closed_ports` lists the TCP port ranges of the
+    machine that guests must not reach.
     """
 
     host_space: str
@@ -27,5 +27,5 @@ class HostConfig(msgspec.Struct, frozen=True):
     bridges: dict[str, str] = {}
     nat: bool = False
     name_servers: tuple[str, ...] = ()
-    closed: tuple[tuple[int, int], ...] = ()
-    tracked_max: int = CONNTRACK_MAX
+    closed_ports: tuple[tuple[int, int], ...] = ()
+    conntrack_max: int = CONNTRACK_MAX

@@ -49,9 +49,9 @@ def _set(title: str, kind: str, elements: Iterable[str]) -> str:
     return f"set {title} {{ typeof {kind}; {f'elements = {{ {content} }}; ' if content else ''}}}"
 
 
-def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
+def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
     """Return the sets and chain that restrict each tunnel to its peer hosts."""
-    header = HEADERS[ip_address(ground.tunnel_address).version]
+    header = HEADERS[ip_address(host_config.tunnel_address).version]
     peers = {
         f"{peer} . {link.local} . {link.number:#x}"
         for link, others in tunnels.items()
@@ -59,15 +59,15 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
         if values.version(peer) == values.version(link.local)
     }
     away = (
-        f'iifname != "{values.device(ground.tunnel_device)}" drop'
-        if ground.tunnel_device
+        f'iifname != "{values.device(host_config.tunnel_device)}" drop'
+        if host_config.tunnel_device
         else "fib saddr . iif oif missing drop"
     )
     return [
         _set("numbers", NUMBER, {f"{link.number:#x}" for link in tunnels}),
         _set("peers", f"{header} saddr . {header} daddr . {NUMBER}", peers),
         "chain tunnels {",
-        f"{guest_traffic_match(ground.host_space)} drop",
+        f"{guest_traffic_match(host_config.host_space)} drop",
         away,
         f"{header} saddr . {header} daddr . {NUMBER} @peers accept",
         "drop",
@@ -75,21 +75,23 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
     ]
 
 
-def masqueraded_networks(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
+def masqueraded_networks(
+    host_config: HostConfig, addresses: Iterable[frozenset[str]]
+) -> frozenset[str]:
     """Return the IPv4 external networks that the machine masquerades.
 
     They are derived from the machine's addresses on those networks.
     """
     interfaces = (
         (ip_interface(address) for link_addresses in addresses for address in link_addresses)
-        if ground.nat
+        if host_config.nat
         else ()
     )
     return frozenset(str(interface.network) for interface in interfaces if interface.version == 4)
 
 
 def table(
-    ground: HostConfig,
+    host_config: HostConfig,
     links: Mapping[str, Link],
     floods: Mapping[str, frozenset[str]],
     nat: Iterable[str] = (),
@@ -102,19 +104,22 @@ def table(
     Raises:
         ValueError: An address or device name is invalid.
     """
-    guests = guest_traffic_match(ground.host_space)
+    guests = guest_traffic_match(host_config.host_space)
     tunnels = {link: floods[link.name] for link in links.values() if link.kind == VXLAN}
-    lines = _tunnels(ground, tunnels) if tunnels else []
+    lines = _tunnels(host_config, tunnels) if tunnels else []
     lines += [
         "chain arriving { type filter hook prerouting priority -300; policy accept;",
         f"{guests} ip6 saddr {{ ::, fe80::/10 }} accept",
         f"{guests} fib saddr . iif oif missing drop",
         "}",
         "chain entering { type filter hook input priority -10; policy accept;",
-        *(f"{guests} tcp dport {int(low)}-{int(high)} drop" for low, high in ground.closed),
+        *(
+            f"{guests} tcp dport {int(low)}-{int(high)} drop"
+            for low, high in host_config.closed_ports
+        ),
     ]
     if tunnels:
-        lines.append(f"udp dport {int(ground.tunnel_port)} {NUMBER} @numbers goto tunnels")
+        lines.append(f"udp dport {int(host_config.tunnel_port)} {NUMBER} @numbers goto tunnels")
     lines.append("}")
     if outward := sorted(map(values.cidr, nat)):
         inner = nft_operand(outward)
@@ -129,4 +134,4 @@ def table(
             ),
             "}",
         ]
-    return Table(FAMILY, name(ground.host_space), "\n".join(lines))
+    return Table(FAMILY, name(host_config.host_space), "\n".join(lines))

@@ -74,13 +74,13 @@ def bridge_veth(network: Network, port_id: str, owner: str, *, up: bool = True) 
     )
 
 
-def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] | None:
+def tunnel(network: Network, host_config: HostConfig) -> tuple[Link, frozenset[str]] | None:
     """Return a network's VXLAN device and flood peers, or None if it has no tunnel."""
-    if network.kind != "vxlan" or not ground.tunnel_address:
+    if network.kind != "vxlan" or not host_config.tunnel_address:
         return None
     if not 1 <= network.number < 1 << 24:
         raise ValueError(f"{network.number} is no number of a VXLAN")
-    local = values.address(ground.tunnel_address)
+    local = values.address(host_config.tunnel_address)
     link = Link(
         names.vxlan(network.id),
         VXLAN,
@@ -89,13 +89,13 @@ def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] 
         master=names.bridge(network.id),
         number=network.number,
         local=local,
-        device=values.device(ground.tunnel_device) if ground.tunnel_device else "",
-        port=ground.tunnel_port,
+        device=values.device(host_config.tunnel_device) if host_config.tunnel_device else "",
+        port=host_config.tunnel_port,
     )
     return link, frozenset(values.address(peer) for peer in network.peers) - {local}
 
 
-def uplink(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
+def uplink(network: Network, host_config: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
     """Return a flat network's bridge-side veth, machine-side veth and machine addresses.
 
     Return None for other network types.
@@ -103,16 +103,16 @@ def uplink(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[
     if network.kind != "flat":
         return None
     inside = names.uplink_veth(network.physical)
-    machine_bridge = ground.bridges.get(network.physical, "")
+    machine_bridge = host_config.bridges.get(network.physical, "")
     near = Link(inside, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
     far = Link(
-        names.machine_veth(ground.host_space, network.physical),
+        names.machine_veth(host_config.host_space, network.physical),
         VETH,
         mtu(network),
         owner=network.id,
         master=values.device(machine_bridge) if machine_bridge else "",
         peer=inside,
-        peer_space=ground.host_space,
+        peer_space=host_config.host_space,
     )
     addresses = (
         frozenset() if machine_bridge or not network.external else frozenset(_gateways(network))
@@ -131,7 +131,7 @@ def dhcp_port(network: Network) -> Port | None:
     return next((port for port in network.ports if port.id == network.dhcp_port), None)
 
 
-def service_namespace(network: Network, ground: HostConfig) -> Namespace | None:
+def service_namespace(network: Network, host_config: HostConfig) -> Namespace | None:
     """Return the namespace for DHCP, DNS and metadata, or None without a DHCP port.
 
     Raises:
@@ -140,7 +140,7 @@ def service_namespace(network: Network, ground: HostConfig) -> Namespace | None:
     port = dhcp_port(network)
     if port is None:
         return None
-    name = names.network_namespace(ground.host_space, network.id)
+    name = names.network_namespace(host_config.host_space, network.id)
     device = names.namespace_veth(port.id)
     lengths = {subnet.id: ip_network(subnet.cidr).prefixlen for subnet in network.subnets}
     link = Link(
@@ -151,7 +151,7 @@ def service_namespace(network: Network, ground: HostConfig) -> Namespace | None:
         mac=values.mac(port.mac),
         up=port.up,
         peer=names.bridge_veth(port.id),
-        peer_space=ground.host_space,
+        peer_space=host_config.host_space,
     )
     port_addresses = frozenset(
         values.interface(f"{fixed_ip.address}/{lengths[fixed_ip.subnet_id]}")

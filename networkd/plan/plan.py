@@ -1,8 +1,8 @@
 """Value types for the planned state of a host's kernel and daemons. Pure.
 
-A `Namespace` is a network namespace. The one with the empty name is the machine's own, where only the
-interfaces listed in the plan belong to the agent. A `Service` is a dnsmasq process with its files.
-A `Listener` is a metadata endpoint for guests.
+A `Namespace` is a network namespace. The one with the empty name is the machine's own, where only
+the interfaces listed in the plan belong to the agent. A `Service` is a dnsmasq process with its
+files. A `Listener` is a metadata endpoint for guests.
 """
 
 from __future__ import annotations
@@ -119,6 +119,6 @@ class Plan(msgspec.Struct, frozen=True):
     # The (address, port) pairs behind each router, by namespace.
     holders: dict[str, frozenset[tuple[str, str]]] = {}
     nat: frozenset[str] = frozenset()  # Networks that the machine masquerades.
-    things: dict[str, Network | Router] = {}  # The networks and routers as planned, by ID.
+    resources: dict[str, Network | Router] = {}  # The networks and routers as planned, by ID.
     owners: dict[str, int] = {}  # Mark numbers, by guest port ID.
     faults: dict[str, str] = {}

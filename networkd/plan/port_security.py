@@ -315,7 +315,7 @@ def table(
     for port_id, port in sorted(ports.items()):
         number = numbers[port_id]
         device = names.tap(port_id)
-        if port.guarded:
+        if port.port_security:
             lines += egress_chains(number, port) + ingress_chains(number, port)
             senders.append((device, f"jump p_{number}"))
             receivers.append((device, f"goto t_{number}"))

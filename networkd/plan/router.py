@@ -43,7 +43,9 @@ def host_links(router: Router, networks: dict[str, Network]) -> dict[str, Link]:
     return {link.name: link for link in veths}
 
 
-def _link(router_port: RouterPort, router: Router, network: Network, ground: HostConfig) -> Link:
+def _link(
+    router_port: RouterPort, router: Router, network: Network, host_config: HostConfig
+) -> Link:
     return Link(
         names.namespace_veth(router_port.port_id),
         VETH,
@@ -52,7 +54,7 @@ def _link(router_port: RouterPort, router: Router, network: Network, ground: Hos
         mac=values.mac(router_port.mac),
         up=router.up,
         peer=names.bridge_veth(router_port.port_id),
-        peer_space=ground.host_space,
+        peer_space=host_config.host_space,
     )
 
 
@@ -145,7 +147,7 @@ def paths(router: Router) -> Iterator[Path]:
                 )
 
 
-def namespace(router: Router, networks: dict[str, Network], ground: HostConfig) -> Namespace:
+def namespace(router: Router, networks: dict[str, Network], host_config: HostConfig) -> Namespace:
     """Return a router's namespace, omitting ports on networks that this host lacks.
 
     Raises:
@@ -157,13 +159,13 @@ def namespace(router: Router, networks: dict[str, Network], ground: HostConfig) 
         candidate for candidate in all_ports(router) if candidate.network_id in networks
     ]
     for router_port in router_ports:
-        link = _link(router_port, router, networks[router_port.network_id], ground)
+        link = _link(router_port, router, networks[router_port.network_id], host_config)
         links[link.name] = link
         addresses[link.name] = _addresses(router_port)
     if router.gateway in router_ports and router.gateway is not None:
         addresses[names.namespace_veth(router.gateway.port_id)] |= extra_addresses(router)
     return Namespace(
-        names.router_namespace(ground.host_space, router.id),
+        names.router_namespace(host_config.host_space, router.id),
         owner=router.id,
         links=links,
         addresses=addresses,

@@ -39,9 +39,9 @@ INVALID_INPUT_ERRORS = (ValueError, KeyError)
 class Draft:
     """A plan under construction."""
 
-    def __init__(self, state: HostState, ground: HostConfig) -> None:
-        self.state, self.ground = state, ground
-        self.host = ground.host_space
+    def __init__(self, state: HostState, host_config: HostConfig) -> None:
+        self.state, self.host_config = state, host_config
+        self.host = host_config.host_space
         self.faults: dict[str, str] = {}
         self.networks: dict[str, Network] = {}
         self.links: dict[str, Link] = {}
@@ -52,7 +52,9 @@ class Draft:
         self.services: dict[str, Service] = {}
         self.listeners: dict[str, Listener] = {}
         self.guests: dict[str, Port] = {}
-        self.legs: dict[str, tuple[str, str]] = {}  # Project and network, by router port ID.
+        self.router_ports: dict[
+            str, tuple[str, str]
+        ] = {}  # Project and network, by router port ID.
         self.ports: dict[str, tuple[str, str]] = {}
         self.routers: dict[str, str] = {}
         self.translations: dict[str, Router] = {}
@@ -67,7 +69,7 @@ class Draft:
             if before is not None and before != resource:
                 self.add(make, before, None)
 
-    def sound(
+    def valid_parts(
         self, parts: Iterable[Part], check: Callable[[Part], object], owner: str = ""
     ) -> tuple[Part, ...]:
         """Return the valid parts, and record errors under `owner` or each part's ID."""
@@ -83,15 +85,15 @@ class Draft:
 
     def add_network(self, desired: Network) -> None:
         """Plan a network's bridge, uplinks, guests and DHCP. Bad values raise ValueError."""
-        subnets = self.sound(desired.subnets, dhcp.check)
+        subnets = self.valid_parts(desired.subnets, dhcp.check)
         net = msgspec.structs.replace(desired, subnets=subnets)
         links = [network.bridge(net)]
-        tunnel = network.tunnel(net, self.ground)
-        outlet = network.uplink(net, self.ground)
-        space = network.service_namespace(net, self.ground)
+        tunnel = network.tunnel(net, self.host_config)
+        outlet = network.uplink(net, self.host_config)
+        space = network.service_namespace(net, self.host_config)
         service = None
         if space is not None and dhcp.served_subnets(net):
-            service = dhcp.service(net, space.name, self.ground.name_servers)
+            service = dhcp.service(net, space.name, self.host_config.name_servers)
         if tunnel is not None:
             links.append(tunnel[0])
             self.floods[tunnel[0].name] = tunnel[1]
@@ -125,9 +127,11 @@ class Draft:
         """Plan a guest's tap if its rules are valid, otherwise record a fault."""
         try:
             link = network.tap(net, port)
-            (port_security.egress_chains if port.guarded else port_security.unsecured_port_chains)(
-                1, port
-            )
+            (
+                port_security.egress_chains
+                if port.port_security
+                else port_security.unsecured_port_chains
+            )(1, port)
         except ValueError as error:
             self.faults[port.id] = str(error)
             return
@@ -140,11 +144,11 @@ class Draft:
         """Plan a router's namespace and ports. Bad values raise ValueError."""
         valid_router = msgspec.structs.replace(
             desired,
-            forwardings=self.sound(desired.forwardings, translation.forwarding_rule),
-            floating=self.sound(desired.floating, translation.pair),
-            routes=self.sound(desired.routes, router.check, desired.id),
+            forwardings=self.valid_parts(desired.forwardings, translation.forwarding_rule),
+            floating=self.valid_parts(desired.floating, translation.pair),
+            routes=self.valid_parts(desired.routes, router.check, desired.id),
         )
-        space = router.namespace(valid_router, self.networks, self.ground)
+        space = router.namespace(valid_router, self.networks, self.host_config)
         links = router.host_links(valid_router, self.networks)
         service = router_advertisements.service(valid_router, self.networks, space.name)
         self.links |= links
@@ -153,7 +157,7 @@ class Draft:
             self.services[service.id] = service
         for leg in router.all_ports(valid_router):
             if leg.network_id in self.networks:
-                self.legs[leg.port_id] = (valid_router.project_id, leg.network_id)
+                self.router_ports[leg.port_id] = (valid_router.project_id, leg.network_id)
         for leg in valid_router.ports:
             device = names.namespace_veth(leg.port_id)
             if valid_router.up and device in space.links:
@@ -177,13 +181,13 @@ class Draft:
 
     def numbers(self) -> dict[str, int]:
         """Return the mark numbers of guest and router ports, or raise ValueError."""
-        return names.assign_numbers([*self.guests, *self.legs])
+        return names.assign_numbers([*self.guests, *self.router_ports])
 
     def tables(self) -> tuple[Table, ...]:
         """Return the nftables tables of the host's namespace, or raise ValueError."""
         numbers = self.numbers()
         zones = names.assign_numbers(names.bridge(network_id) for network_id in self.networks)
-        guarded = {key: port for key, port in self.guests.items() if port.guarded}
+        guarded = {key: port for key, port in self.guests.items() if port.port_security}
         members = {
             values.identifier(key): valid_cidrs(addresses)
             for key, addresses in self.state.members.items()
@@ -206,17 +210,21 @@ class Draft:
                 self.guests,
                 numbers,
                 served,
-                port_security.Tunnels(frozenset(nodes), self.ground.tunnel_port, widths),
-                self.legs,
+                port_security.Tunnels(frozenset(nodes), self.host_config.tunnel_port, widths),
+                self.router_ports,
                 exits,
             ),
-            groups.table(guarded, numbers, self.good_groups(members), members, zones),
+            groups.table(guarded, numbers, self.valid_groups(members), members, zones),
             conntrack_limits.table(
-                self.guests, numbers, self.networks.values(), self.ground.tracked_max, self.legs
+                self.guests,
+                numbers,
+                self.networks.values(),
+                self.host_config.conntrack_max,
+                self.router_ports,
             ),
         )
 
-    def good_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
+    def valid_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
         """Return the security groups with only their valid rules, recording faults."""
         valid_groups: dict[str, Group] = {}
         for group in self.state.groups:
@@ -247,14 +255,14 @@ def valid_cidrs(addresses: Iterable[str]) -> list[str]:
 
 def plan(
     state: HostState,
-    ground: HostConfig,
+    host_config: HostConfig,
     before: Mapping[str, Network | Router] = MappingProxyType({}),
 ) -> Plan:
     """Return the complete plan for a host.
 
     `before` holds the networks and routers of the previous plan (`Plan.things`).
     """
-    draft = Draft(state, ground)
+    draft = Draft(state, host_config)
     for net in sorted(state.networks, key=lambda network: network.id):
         was = before.get(net.id)
         draft.add(draft.add_network, net, was if isinstance(was, Network) else None)
@@ -268,13 +276,13 @@ def plan(
         settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
         tables=draft.tables(),
     )
-    nat = host_firewall.masqueraded_networks(ground, draft.machine_addresses.values())
+    nat = host_firewall.masqueraded_networks(host_config, draft.machine_addresses.values())
     machine = Namespace(
         MACHINE,
         links=draft.machine_links,
         addresses=draft.machine_addresses,
         settings=host_firewall.SETTINGS if nat else {},
-        tables=(host_firewall.table(ground, draft.links, draft.floods, nat),),
+        tables=(host_firewall.table(host_config, draft.links, draft.floods, nat),),
     )
     return Plan(
         state.version,

@@ -18,32 +18,32 @@ OVERHEAD = {4: 50, 6: 70}  # Outer IP, UDP, VXLAN and inner Ethernet headers.
 TUNNELS = ""
 
 
-def _device(ground: HostConfig, addresses: Mapping[str, frozenset[str]]) -> str:
+def _device(host_config: HostConfig, addresses: Mapping[str, frozenset[str]]) -> str:
     """Return the name of the interface on which tunnels terminate."""
-    local = values.address(ground.tunnel_address)
+    local = values.address(host_config.tunnel_address)
     candidates = (
         link
         for link, link_addresses in sorted(addresses.items())
         if any(str(ip_interface(address).ip) == local for address in link_addresses)
     )
-    return ground.tunnel_device or next(candidates, "")
+    return host_config.tunnel_device or next(candidates, "")
 
 
 def mtus(
-    ground: HostConfig, links: Mapping[str, Link], addresses: Mapping[str, frozenset[str]]
+    host_config: HostConfig, links: Mapping[str, Link], addresses: Mapping[str, frozenset[str]]
 ) -> dict[str, int]:
     """Return the usable MTU by physical network, and that of tunnels under `TUNNELS`.
 
     `links` and `addresses` are those of the machine.
     """
     limits: dict[str, int] = {}
-    if ground.tunnel_address:
-        device = links.get(_device(ground, addresses))
-        size = ground.tunnel_mtu or (device.mtu if device else 0)
+    if host_config.tunnel_address:
+        device = links.get(_device(host_config, addresses))
+        size = host_config.tunnel_mtu or (device.mtu if device else 0)
         if size:
-            limits[TUNNELS] = size - OVERHEAD[values.version(ground.tunnel_address)]
-    agent_prefix = f"rs{names.mark(ground.host_space)}"
-    for physical, bridge in ground.bridges.items():
+            limits[TUNNELS] = size - OVERHEAD[values.version(host_config.tunnel_address)]
+    agent_prefix = f"rs{names.mark(host_config.host_space)}"
+    for physical, bridge in host_config.bridges.items():
         # Ignore the bridge's own MTU, which follows that of the agent's veth.
         carriers = [
             link.mtu

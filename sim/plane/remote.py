@@ -149,7 +149,7 @@ class Nodes:
     def __init__(self, exports: Any) -> None:
         self._exports = exports
 
-    def near(self, host: str) -> str:
+    def node_for_host(self, host: str) -> str:
         del host
         return "node1"
 

@@ -74,7 +74,7 @@ def test_address_is_not_reused_while_guest_may_still_run(
     async def report(db: Connection) -> None:
         """Fetch the host's desired state and report it as applied."""
         snapshot = await build_snapshot(db, networks.service, host)
-        networks.service.told.remember(snapshot.state, snapshot.number)
+        networks.service.sent_versions.record(snapshot.state, snapshot.number)
         await record(db, networks.service, host, HostReport(snapshot.state.version))
 
     networks.do(report)

@@ -364,8 +364,8 @@ def some_rows(shuffled: random.Random) -> Rows:
         address_groups={},
         members=mixed({"g1": ("10.0.0.2", "10.0.0.3"), "g2": ()}),
         tunnels={"h": "192.0.2.1"},
-        keepers={},
-        held=frozenset(),
+        retaining_hosts={},
+        known_ids=frozenset(),
     )
 
 

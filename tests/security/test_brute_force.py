@@ -216,7 +216,7 @@ class Crowd:
         self.tasks: list[asyncio.Task[None]] = []
 
     async def _visit(self, login_source: LoginSource, familiar: bool) -> None:
-        async with self.turns.turn(login_source, familiar=familiar):
+        async with self.turns.slot(login_source, familiar=familiar):
             self.served.append(login_source.name)
             await self.done.acquire()
 
@@ -271,7 +271,7 @@ def test_flooding_address_is_rejected_except_for_known_users() -> None:
         for number in range(WAITING_MAX + 1):
             await crowd.come("flood", f"guess{number}")
         with pytest.raises(Fault) as refused:
-            async with crowd.turns.turn(LoginSource("flood", "one more"), familiar=False):
+            async with crowd.turns.slot(LoginSource("flood", "one more"), familiar=False):
                 pass
         assert (refused.value.status, refused.value.headers) == (429, (("Retry-After", "1"),))
         await crowd.come("flood", "customer", familiar=True)

@@ -94,7 +94,7 @@ def test_dns_name_age_counts_from_last_rename(site: NetworkHarness) -> None:
     assert site.update("port", first, who="admin", description="busy").status == 200
     assert site.update("port", old, who="admin", dns_name="db").status == 200
     (home,) = site.state("node1").networks
-    since = {port.id: port.named_us for port in home.ports}
+    since = {port.id: port.hostname_set_us for port in home.ports}
     assert 0 < since[first] < since[old]
 
 

@@ -81,13 +81,13 @@ def service_port(network: str, host: str) -> Port:
 
 
 PORTS = (
-    guest_port(THIEF, guarded=False, project_id="thief"),
-    guest_port(VICTIM, project_id="victim", hostname="db", named_us=1),
+    guest_port(THIEF, port_security=False, project_id="thief"),
+    guest_port(VICTIM, project_id="victim", hostname="db", hostname_set_us=1),
     guest_port(BASE, groups=(STRICT,), project_id="victim"),
-    guest_port(NEIGHBOUR, project_id="thief", hostname="DB", named_us=2),
+    guest_port(NEIGHBOUR, project_id="thief", hostname="DB", hostname_set_us=2),
     # Ports of the network's owner: one without port security, and one with the victim's address as
     # an allowed pair.
-    guest_port(KEEPER, guarded=False, project_id="campus"),
+    guest_port(KEEPER, port_security=False, project_id="campus"),
     guest_port(FAR, host="two", pairs=(AllowedPair("", FOUR[VICTIM]),), project_id="campus"),
     *(service_port(network, host) for network in (OWN, CAMPUS) for host in TUNNELS),
 )

@@ -38,7 +38,7 @@ def test_dnsmasq_logs_are_bounded(tmp_path: Path) -> None:
     for name, size in (("long", DNSMASQ_LOG_BYTES_MAX + 1), ("short", 10)):
         (tmp_path / "space" / name).mkdir(parents=True)
         (tmp_path / "space" / name / "log").write_bytes(b"x" * size)
-    Dnsmasqs(RealEnv(1), "space", tmp_path).bound_logs()
+    Dnsmasqs(RealEnv(1), "space", tmp_path).truncate_logs()
     sizes = {
         log_path.parent.name: log_path.stat().st_size for log_path in tmp_path.glob("space/*/log")
     }

@@ -119,7 +119,7 @@ class Cloud:
         """
         self.host.stop()
         host_plan = plan(
-            self.site.state(NODE), HostConfig(self.host.space, tracked_max=tracked_max)
+            self.site.state(NODE), HostConfig(self.host.space, conntrack_max=tracked_max)
         )
         (table,) = (
             candidate

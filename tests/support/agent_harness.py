@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from computed.agent.api_client import LinkedApi
-from computed.agent.loop import Agent, Orders
+from computed.agent.loop import Agent, CommandLog
 from computed.contract import HostReport, Observed
 from core.api.client import Reply
 from core.errors import Unavailable
@@ -85,9 +85,9 @@ class AgentSite(ComputeHarness):
         """Start the API's workers and a new agent for the same guests, as after a crash."""
         self.run(self._stop(self._running))
         self.line.reports.clear()
-        api, orders = LinkedApi(self.line, HOST), Orders(self.orders_file)
-        agent = Agent(HOST, self.fake, api, orders, boots_max=boots_max)
-        loops = agent.run_for_ever(), self.worker.run_for_ever(), self.volumes.worker.run_for_ever()
+        api, commands = LinkedApi(self.line, HOST), CommandLog(self.orders_file)
+        agent = Agent(HOST, self.fake, api, commands, boots_max=boots_max)
+        loops = agent.run_forever(), self.worker.run_for_ever(), self.volumes.worker.run_for_ever()
         self._running = [self.loop.create_task(coroutine) for coroutine in loops]
 
     def wait(self, seconds: float) -> None:

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.migrations import SCHEMA as IDENTITY
-from blockd.app import create_app, prepare, worker_of
+from blockd.app import create_app, create_worker, prepare
 from blockd.contract import ExportInfo, ExportRow, Limits
 from blockd.db import job_queue
 from blockd.rules import RULES
@@ -129,7 +129,7 @@ class MemoryNodes:
         self.all[node] = MemoryExports(self.own.volumes, node)
         return self.all[node]
 
-    def near(self, host: str) -> str:
+    def node_for_host(self, host: str) -> str:
         return host if host in self.all else self.own.node
 
     def names(self) -> list[str]:
@@ -266,7 +266,7 @@ class BlockStorageHarness:
         )
         self.run(prepare(self.service))
         self.app = create_app(self.service, self.authenticate, "http://cloud.test:5000")
-        self.worker = worker_of(self.service)
+        self.worker = create_worker(self.service)
         self.settles = True  # Run jobs after each call.
         self._tokens: dict[str, str] = {}
 

@@ -253,7 +253,7 @@ class Volumes(ComputeDependency):
         site.run(blockd.app.prepare(self.service))
         self.api = VolumeAPI(self.service)
         self.app = blockd.app.create_app(self.service, authenticate, ADDRESS)
-        self.worker = blockd.app.worker_of(self.service)
+        self.worker = blockd.app.create_worker(self.service)
 
     @property
     def all_volumes(self) -> dict[str, Volume]:

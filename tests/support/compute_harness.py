@@ -23,9 +23,9 @@ from authd.credential.vault import Vault
 from computed.agent.api_client import LinkedApi
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
-from computed.agent.loop import Agent, Orders
+from computed.agent.loop import Agent, CommandLog
 from computed.agent.nvram import NvramStore
-from computed.app import create_app, prepare, worker_of
+from computed.app import create_app, create_worker, prepare
 from computed.contract import Capacity, DesiredHostState, HostReport
 from computed.db import servers
 from computed.hostsync import desired_state, observed_state
@@ -149,9 +149,9 @@ class LocalApi:
         self._host = host
         self.down = False
 
-    async def wanted(self, known_version: str, wait_s: float) -> DesiredHostState:
+    async def poll_desired_state(self, known_version: str, wait_s: float) -> DesiredHostState:
         while True:
-            feed = self._service.wanted.of(self._host)
+            feed = self._service.desired_state_changed.of(self._host)
             mark = feed.mark
             host_state = await desired_state.prepare_to_send(self._service, self._host)
             if host_state.version != known_version:
@@ -237,7 +237,7 @@ class ComputeHarness:
         placed = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
         self.apps = {api_app.prefix: api_app for api_app in (self.app, placed, *below)}
         apps.add(*self.apps.values())
-        self.worker = worker_of(self.service)
+        self.worker = create_worker(self.service)
         self.networks.begin()
         self.images.add(IMAGE, name="tiny", min_disk=1)
         self._count_writes()
@@ -314,7 +314,7 @@ class ComputeHarness:
         workers = (self.worker, self.volumes.worker, self.images.worker)
         tasks = self.run(begin(*(job_worker.run_for_ever for job_worker in workers)))
         try:
-            hosts = [agent.run_for_ever for agent in self.agents.values()]
+            hosts = [agent.run_forever for agent in self.agents.values()]
             yield lambda: tasks.extend(self.run(begin(*hosts)))
         finally:
             self.run(self._stop(tasks))
@@ -368,11 +368,11 @@ class ComputeHarness:
         files = self.directory / f"files-{name}"
         files.mkdir()
         memory = NvramStore(files, LinkedApi(NearLink(self, name), name))
-        orders = Orders(self.directory / f"{name}.json")
-        agent = Agent(name, fake, api, orders, memory=memory)
+        commands = CommandLog(self.directory / f"{name}.json")
+        agent = Agent(name, fake, api, commands, memory=memory)
         self.fakes[name], self.apis[name], self.agents[name] = fake, api, agent
         self.freezers[name] = Freezer(lambda _: fake, files)
-        self.run(agent.act())
+        self.run(agent.reconcile_once())
         return fake
 
     def run(self, work: Any) -> Any:
@@ -381,8 +381,8 @@ class ComputeHarness:
 
     def report(self, name: str) -> None:
         """Make a host reconcile and report, even if nothing has changed."""
-        self.agents[name]._told = None
-        self.run(self.agents[name].act())
+        self.agents[name]._last_report = None
+        self.run(self.agents[name].reconcile_once())
 
     def run_until_idle(self, timeout_s: float = 20) -> None:
         """Run the workers and hosts until no job is pending."""
@@ -391,7 +391,7 @@ class ComputeHarness:
     async def _settle(self, timeout_s: float) -> None:
         tasks = self._workers()
         tasks += [
-            asyncio.create_task(agent.run_for_ever())
+            asyncio.create_task(agent.run_forever())
             for name, agent in self.agents.items()
             if not self.apis[name].down
         ]
@@ -422,12 +422,12 @@ class ComputeHarness:
 
     def restart_workers(self) -> None:
         """Replace the workers as after a crash; the new ones take over the old jobs."""
-        self.worker = worker_of(self.service)
-        self.volumes.worker = blockd.app.worker_of(self.volumes.service)
+        self.worker = create_worker(self.service)
+        self.volumes.worker = blockd.app.create_worker(self.volumes.service)
 
     async def _until_dead(self) -> None:
         tasks = self._workers()
-        tasks += [asyncio.create_task(agent.run_for_ever()) for agent in self.agents.values()]
+        tasks += [asyncio.create_task(agent.run_forever()) for agent in self.agents.values()]
         self.service.wake()
         # Silence errors from the crashed tasks.
         asyncio.get_running_loop().set_exception_handler(lambda *_: None)

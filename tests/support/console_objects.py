@@ -58,7 +58,9 @@ class DirectLink:
     async def ids_of(
         self, principals: tuple[wire.PrincipalName, ...]
     ) -> dict[str, tuple[str, ...]]:
-        return (await self._look_ups.people(msgpack.encode(wire.PeopleCall(principals)))).ids
+        return (
+            await self._look_ups.resolve_principals(msgpack.encode(wire.PeopleCall(principals)))
+        ).ids
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
         return await self._look_ups.access_key(msgpack.encode(wire.KeyCall(access, token)))

@@ -91,7 +91,7 @@ def ports(draw: Any, net: int, number: int) -> Port:
         draw(st.sampled_from(["compute:nova", "compute:nova", ""])),
         host=draw(st.sampled_from([HOST, HOST, "there"])),
         up=draw(st.sampled_from([True, True, False])),
-        guarded=draw(st.sampled_from([True, True, False])),
+        port_security=draw(st.sampled_from([True, True, False])),
         pairs=tuple(draw(st.lists(pairs, max_size=2))),
         groups=tuple(draw(st.lists(st.sampled_from(GROUPS), max_size=3))),
         options=tuple(draw(st.lists(options, max_size=1))),

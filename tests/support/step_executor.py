@@ -20,7 +20,7 @@ log = logging.getLogger("ringstack.computed.host")
 class StepExecutor:
     """The step executor of one host.
 
-    `done` maps server IDs to the highest completed order and should be stored durably.
+    `done` maps server IDs to the highest completed command and should be stored durably.
     """
 
     def __init__(
@@ -57,8 +57,8 @@ class StepExecutor:
             return
         self._asked_s.pop(step.server_id, None)
         await self._call(step)
-        if step.order:
-            self.done[step.server_id] = step.order
+        if step.command:
+            self.done[step.server_id] = step.command
 
     async def _shutdown(self, step: Step) -> None:
         asked_s = self._asked_s.get(step.server_id)
@@ -99,13 +99,13 @@ class StepExecutor:
             await verbs[step.verb](name)
 
     async def observed(self) -> tuple[Observed, ...]:
-        """Return the observed servers with their completed orders and faults."""
+        """Return the observed servers with their completed commands and faults."""
         by_id = await self._hypervisor.observe()
         results = []
         for server_id, state in by_id.items():
             fault, done = self.faults.get(server_id, ""), self.done.get(server_id, 0)
             values = {name: getattr(state, name) for name in state.__struct_fields__}
-            values |= {"fault": fault, "order_done": max(done, state.order_done)}
+            values |= {"fault": fault, "command_done": max(done, state.command_done)}
             results.append(Observed(**values))
         results += [
             Observed(server_id, "absent", fault=fault)

@@ -112,7 +112,7 @@ class MeterSite(OrchestrationHarness):
         """Advance the clock by one interval, then measure a host's guests and send the data."""
         meters = self.meters_of(host)
         self.env.advance(after_s)
-        self.run(meters.look())
+        self.run(meters.measure())
         self.run(meters.send())
 
     def measures(self, path: str, caller: str = "demo") -> list[float]:

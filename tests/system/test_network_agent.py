@@ -537,10 +537,10 @@ def test_spoofed_frames_are_dropped(site: Site) -> None:
     site.set_port(A1, pairs=(pair,))
     site.make()
     assert passes(a1, a3, FORGED["another address"])
-    site.set_port(A1, pairs=(), guarded=False)
+    site.set_port(A1, pairs=(), port_security=False)
     site.make()
     assert passes(a1, a3, FORGED["another address"])
-    site.set_port(A1, guarded=True)
+    site.set_port(A1, port_security=True)
     site.make()
     assert not passes(a1, a3, FORGED["another address"])
 
@@ -733,7 +733,7 @@ def test_ports_missing_from_the_desired_state_are_kept(site: Site) -> None:
     for _ in range(2):
         site.cloud.version += 1
         report = site.two.want(HostState(f"v{site.cloud.version}", "two", gone=()))
-        assert {A2, B2} <= report.kept.keys()
+        assert {A2, B2} <= report.retained.keys()
         assert {A2, B2} <= set(report.ports)
         assert site.guests[A2].pings(IPS[A1])
         site.two.stop(signal.SIGKILL)

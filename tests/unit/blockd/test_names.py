@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from blockd.app import worker_of
+from blockd.app import create_worker
 from blockd.db import job_queue
 from blockd.jobs.snapshots import delete as delete_snapshot
 from core.errors import NotFound, Unavailable
@@ -332,7 +332,7 @@ def test_interrupted_deletion_is_retried_until_data_is_gone(site: BlockStorageHa
     objects = Interrupted()
     storage = site_of(site.env, objects, MemoryKeys(site.env), STANDARD)
     library = StoreVolumes(storage, BLOCK_STORAGE)
-    worker = worker_of(dataclasses.replace(site.service, volumes=library))
+    worker = create_worker(dataclasses.replace(site.service, volumes=library))
     site.settles = False
     volume = begin(site, "volume", size=1)
     site.run(worker.run_until_idle())

@@ -96,7 +96,7 @@ def test_multiattach_volume_fails_over_when_its_node_dies(
 
     async def lost() -> set[str]:
         async with site.database.read() as db:
-            return await api.without_way(db, [first["id"], second["id"]])
+            return await api.attachments_without_export(db, [first["id"], second["id"]])
 
     assert site.run(lost()) == set()
     site.run(api.close_export(first["id"]))

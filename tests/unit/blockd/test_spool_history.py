@@ -207,7 +207,7 @@ class Life:
             entry.told, entry.safe = self.model.clock(), durable
 
     async def take(self, first: int, count: int, number: int) -> bool:
-        """Write through the fast path, as `Transmission._take` does."""
+        """Write through the fast path, as `Transmission._try_fast_write` does."""
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def on_acknowledged(durable: bool) -> None:
@@ -220,7 +220,7 @@ class Life:
         return outcome != Taken.NO
 
     async def flush(self) -> None:
-        """Flush as `Transmission._flushed` does."""
+        """Flush as `Transmission._try_fast_flush` does."""
         began = self.model.clock()
         try:
             if not self.disk.flushed():

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 import sqlalchemy as sa
 
-from blockd.app import worker_of
+from blockd.app import create_worker
 from blockd.db import job_queue
 from core.errors import NotFound
 from core.sql import rows
@@ -31,7 +31,7 @@ def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> N
     site.run_until_idle()
     # The job still appears to belong to another worker.
     assert site.status("volume", name) == "creating"
-    fresh = worker_of(site.service)
+    fresh = create_worker(site.service)
 
     async def start() -> None:
         task = asyncio.create_task(fresh.run_for_ever())
@@ -185,7 +185,7 @@ class Frozen:
                 await before()
             self.site.env.advance(silent_s)
             other = dataclasses.replace(self.site.service, node="node2")
-            await worker_of(other).run_until_idle()
+            await create_worker(other).run_until_idle()
             await work()
             self._wake.set()
             await first

@@ -117,7 +117,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
 
 def test_only_the_affected_host_is_woken_by_a_change(small: ComputeHarness) -> None:
     """This matters with many hosts, because each poll reads a host's whole state."""
-    feeds = {host: small.service.wanted.of(host) for host in small.fakes}
+    feeds = {host: small.service.desired_state_changed.of(host) for host in small.fakes}
     before = {host: feed.mark for host, feed in feeds.items()}
     home = small.boot()["OS-EXT-SRV-ATTR:host"]
     assert [host for host, feed in feeds.items() if feed.mark > before[host]] == [home]

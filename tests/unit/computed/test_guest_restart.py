@@ -10,7 +10,7 @@ import pytest
 
 from computed.agent.cleanup import stop_all
 from computed.agent.fake_hypervisor import FakeHypervisor, Machine
-from computed.agent.loop import BOOT_S, RESTART_S, Orders
+from computed.agent.loop import BOOT_S, RESTART_S, CommandLog
 from computed.contract import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
 from core.errors import Unavailable
 from tests.support.agent_harness import AgentSite
@@ -88,8 +88,8 @@ def test_shutdown_is_repeated_for_up_to_a_minute(deaf_s: int, verb: str) -> None
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
         fake.machines["s1"] = Machine(MACHINE, RUNNING)
-        fake.deaf = {"s1"}
-        asyncio.get_running_loop().call_later(deaf_s, fake.deaf.clear)
+        fake.ignores_shutdown = {"s1"}
+        asyncio.get_running_loop().call_later(deaf_s, fake.ignores_shutdown.clear)
         begun_s = asyncio.get_running_loop().time()
         await stop_all(fake)
         assert asyncio.get_running_loop().time() - begun_s < 61
@@ -131,13 +131,13 @@ def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None
 def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
     """A guest that ignored a soft reboot still gets its grace period on a later stop."""
     (server, machine), verbs = boot_with_power(site, RUNNING), site.fake.verbs
-    site.fake.deaf = {server}
+    site.fake.ignores_shutdown = {server}
     site.start()
     for kind in ("SOFT", "HARD"):
         site.start_action(server, "reboot", {"type": kind})
         site.wait(5)
     assert (verbs["shutdown"], verbs["stop"]) == (1, 1)
-    site.fake.deaf.clear()
+    site.fake.ignores_shutdown.clear()
     site.wait(120)
     site.start_action(server, "os-stop")
     site.wait(5)
@@ -145,7 +145,7 @@ def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
 
 
 def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> None:
-    """Completed orders are saved once there is space, and none is repeated meanwhile."""
+    """Completed commands are saved once there is space, and none is repeated meanwhile."""
     server, machine = boot_with_power(site, RUNNING)
     site.orders_file, site.line.lost = tmp_path / "state" / "orders.json", {"POST"}
     site.start()
@@ -153,10 +153,10 @@ def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> 
     site.wait(5)  # The API keeps requesting the reboot.
     site.line.lost = set()
     site.wait(2)
-    assert (machine.boots, site.told().order_done) == (1, 2)
+    assert (machine.boots, site.told().command_done) == (1, 2)
     site.orders_file.parent.mkdir()
     site.wait(5)
-    assert Orders(site.orders_file).done == {server: 2}
+    assert CommandLog(site.orders_file).done == {server: 2}
 
 
 def test_grace_period_starts_when_shutdown_is_delivered(site: AgentSite) -> None:

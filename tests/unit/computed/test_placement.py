@@ -125,7 +125,7 @@ def test_scheduler_picks_the_roomiest_host_that_fits(rooms: list[int], wanted: i
     assert (verdict.host is None) == (max(rooms) < wanted)
     assert len(verdict.reasons) == len(hosts)
     if verdict.host is not None:
-        assert verdict.host.stocks["MEMORY_MB"].free == max(rooms)
+        assert verdict.host.inventories["MEMORY_MB"].free == max(rooms)
 
 
 @settings(max_examples=60, deadline=None, derandomize=True)

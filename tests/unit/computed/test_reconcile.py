@@ -18,13 +18,13 @@ from computed.contract import (
     STOPPED,
     SUSPENDED,
     Capacity,
+    Command,
     DesiredHostState,
     DesiredServer,
     Disk,
     Domain,
     Interface,
     Observed,
-    Order,
 )
 from core.errors import Unavailable
 from core.real import RealEnv
@@ -58,16 +58,16 @@ def verbs(steps: list[reconcile.Step]) -> list[str]:
 
 
 def test_new_server_is_defined_and_started() -> None:
-    desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
+    desired = DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),))
     steps = reconcile.steps(desired_state(desired), {}, {})
     assert verbs(steps) == ["define", "start"]
-    assert steps[-1].order == 1
+    assert steps[-1].command == 1
     observed = Observed("s1", RUNNING, disks=("a",), interfaces=("p",))
     assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
 
 def test_guest_that_powered_off_stays_off() -> None:
-    desired = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
+    desired = DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),))
     observed = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
     assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
@@ -98,15 +98,15 @@ def test_devices_are_detached_before_others_are_attached() -> None:
 
 
 def test_disk_resize_waits_until_a_suspended_guest_resumes() -> None:
-    """The order stays pending until the resize has been applied."""
-    orders = (Order(1, "resize_disk", "a"),)
+    """The command stays pending until the resize has been applied."""
+    commands = (Command(1, "resize_disk", "a"),)
     steps_per_state = []
     for power, goal in ((RUNNING, SUSPENDED), (SUSPENDED, SUSPENDED), (SUSPENDED, RUNNING)):
         observed = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
         steps = reconcile.steps(
-            desired_state(DesiredServer("s1", domain(), goal, orders)), observed, {}
+            desired_state(DesiredServer("s1", domain(), goal, commands)), observed, {}
         )
-        steps_per_state.append([(step.verb, step.order) for step in steps])
+        steps_per_state.append([(step.verb, step.command) for step in steps])
     assert steps_per_state == [[("suspend", 0)], [], [("resume", 0), ("resize_disk", 1)]]
 
 
@@ -115,11 +115,11 @@ def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
     clock = [0.0]
     fake = FakeHypervisor(ENV, CAPACITY)
     hands = StepExecutor(fake, lambda: clock[0], {})
-    fake.deaf.add("s1")
+    fake.ignores_shutdown.add("s1")
 
     async def run() -> None:
         await hands.pass_once(
-            desired_state(DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),)))
+            desired_state(DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),)))
         )
         off = desired_state(DesiredServer("s1", domain(), STOPPED, stop_s=60))
         await hands.pass_once(off)
@@ -136,10 +136,10 @@ def test_unresponsive_guest_is_powered_off_after_the_timeout() -> None:
 def test_one_servers_fault_does_not_affect_another() -> None:
     fake = FakeHypervisor(ENV, CAPACITY)
     hands = StepExecutor(fake, lambda: 0.0, {})
-    order = (Order(1, "start"),)
+    command = (Command(1, "start"),)
     both = desired_state(
-        DesiredServer("s1", domain(), RUNNING, order),
-        DesiredServer("s2", domain("s2"), RUNNING, order),
+        DesiredServer("s1", domain(), RUNNING, command),
+        DesiredServer("s2", domain("s2"), RUNNING, command),
     )
 
     async def run() -> None:
@@ -163,8 +163,8 @@ def test_one_servers_fault_does_not_affect_another() -> None:
 )
 def test_power_steps_precede_a_pending_detach(power: str, goal: str, kind: str, verb: str) -> None:
     """A device that cannot be detached must not block the action that would free it."""
-    orders = (Order(1, kind),) if kind else ()
-    desired = DesiredServer("s1", domain(disks=()), goal, orders, gone=("a",))
+    commands = (Command(1, kind),) if kind else ()
+    desired = DesiredServer("s1", domain(disks=()), goal, commands, gone=("a",))
     observed = Observed("s1", power, disks=("a",), interfaces=("p",))
     assert verbs(reconcile.steps(desired_state(desired), {"s1": observed}, {}))[0] == verb
 
@@ -181,22 +181,22 @@ def test_power_steps_precede_a_pending_detach(power: str, goal: str, kind: str, 
 def test_steps_converge_to_the_desired_state(
     power: str, goal: str, kinds: list[str], held: set[str], asked: set[str], done: int
 ) -> None:
-    """From any state and pending orders, a few passes leave no further steps."""
+    """From any state and pending commands, a few passes leave no further steps."""
     fake = FakeHypervisor(ENV, CAPACITY)
     if power != ABSENT:
         machine = Machine(domain(disks=tuple(sorted(held))), power)
         machine.disks = {disk.attachment_id: disk for disk in machine.domain.disks}
         fake.machines["s1"] = machine
-    orders = tuple(
-        Order(at + 1, kind, "a" if kind == "resize_disk" else "") for at, kind in enumerate(kinds)
+    commands = tuple(
+        Command(at + 1, kind, "a" if kind == "resize_disk" else "") for at, kind in enumerate(kinds)
     )
     hands = StepExecutor(fake, lambda: 0.0, {"s1": done})
     gone = tuple(sorted(held - asked))
     desired = DesiredServer(
-        "s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone
+        "s1", domain(disks=tuple(sorted(asked))), goal, commands, stop_s=1, gone=gone
     )
     goal_now = desired_state(desired)
-    restarted = any(order.kind != "resize_disk" and order.id > done for order in orders)
+    restarted = any(command.kind != "resize_disk" and command.id > done for command in commands)
     # Only the guest can release a device, and a paused guest cannot.
     assume(not gone or restarted or not power == goal == PAUSED)
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from blockd.db import attachments
 from computed.agent.fake_hypervisor import Machine
-from computed.agent.loop import Agent, Orders
+from computed.agent.loop import Agent, CommandLog
 from computed.db import servers
 from computed.jobs.server_job import ServerJob
 from core.errors import Unavailable
@@ -120,11 +120,11 @@ def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) ->
     name = small.boot()["id"]
     small.act(name, "reboot", {"type": "HARD"})
     host, boots = small.show(name)["OS-EXT-SRV-ATTR:host"], machine_of(small, name).boots
-    orders = Orders(small.directory / "other.json")
-    agent = Agent(host, small.fakes[host], small.apis[host], orders)
+    commands = CommandLog(small.directory / "other.json")
+    agent = Agent(host, small.fakes[host], small.apis[host], commands)
 
     async def live() -> None:
-        task = asyncio.create_task(agent.run_for_ever())
+        task = asyncio.create_task(agent.run_forever())
         await asyncio.wait([task], timeout=0.3)
         assert agent.observed
         task.cancel()
@@ -174,9 +174,9 @@ def test_host_reports_are_processed_in_order(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
     small.act(name, "os-stop")
-    stopped = small.agents[host]._told
+    stopped = small.agents[host]._last_report
     assert stopped is not None
-    started = replace(stopped.servers[0], power="running", order_done=2)
+    started = replace(stopped.servers[0], power="running", command_done=2)
     running = replace(stopped, servers=(started,))
     plain = small.database.read
     late = asyncio.Event()
@@ -300,7 +300,7 @@ def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     plain = small.database.write
 
-    async def order(kind: str) -> None:
+    async def command(kind: str) -> None:
         async with plain() as db:
             columns = servers.power_request_columns(await servers.get(db, name), "running", kind)
             await servers.change(db, small.service, name, **columns)
@@ -309,7 +309,7 @@ def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
     async def write() -> AsyncIterator[Connection]:
         """Let a competing write commit first."""
         small.database.write = plain  # type: ignore[method-assign]
-        await order("resize_disk")
+        await command("resize_disk")
         async with plain() as db:
             yield db
 

@@ -67,9 +67,9 @@ def test_guest_that_powers_off_is_shutoff_and_stays_off(small: ComputeHarness) -
     fake = next(fake for fake in small.fakes.values() if name in fake.machines)
     fake.machines[name].power = "stopped"
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    small.run(small.agents[host].act())
+    small.run(small.agents[host].reconcile_once())
     assert small.status(name) == "SHUTOFF"
-    small.run(small.agents[host].act())
+    small.run(small.agents[host].reconcile_once())
     assert fake.machines[name].power == "stopped"
 
 

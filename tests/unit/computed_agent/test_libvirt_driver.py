@@ -53,7 +53,7 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
     async def work() -> None:
         around, over = HostSettings("test", str(tmp_path)), threading.Event()
         hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", around, CAPACITY)
-        executors = [None] * THREADS + [hypervisor._lasting] * SLOW_CALL_THREADS
+        executors = [None] * THREADS + [hypervisor._slow_call_pool] * SLOW_CALL_THREADS
         waiting = [
             asyncio.create_task(hypervisor._run(over.wait, executor)) for executor in executors
         ]

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from computed.agent.loop import HEARTBEAT_S, Orders
+from computed.agent.loop import HEARTBEAT_S, CommandLog
 from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
 from tests.support.agent_harness import AgentSite
@@ -41,7 +41,7 @@ def test_server_is_started_and_deleted(site: AgentSite) -> None:
 def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
     """A reboot is not repeated after a crash. The API missed the report and still requests it."""
     server = running(site)
-    machine, done = site.fake.machines[server], site.told().order_done
+    machine, done = site.fake.machines[server], site.told().command_done
     boots = machine.boots
     site.line.lost = {"POST"}
     site.start_action(server, "reboot", {"type": "HARD"})
@@ -51,7 +51,7 @@ def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
     site.wait(2)
     site.line.lost = set()
     site.wait(2)
-    assert (site.told().power, site.told().order_done) == (RUNNING, done + 1)
+    assert (site.told().power, site.told().command_done) == (RUNNING, done + 1)
     assert (machine.boots, site.status(server)) == (boots + 1, "ACTIVE")
 
 
@@ -83,7 +83,7 @@ def test_guest_ignoring_shutdown_is_powered_off(site: AgentSite) -> None:
     """The power-off happens after the shutdown timeout."""
     site.images.change(IMAGE, properties={"os_shutdown_timeout": "5"})
     server = running(site)
-    site.fake.deaf.add(server)
+    site.fake.ignores_shutdown.add(server)
     site.start_action(server, "os-stop")
     site.wait(4)
     assert site.fake.machines[server].power == RUNNING
@@ -92,11 +92,11 @@ def test_guest_ignoring_shutdown_is_powered_off(site: AgentSite) -> None:
 
 
 def test_orders_of_deleted_servers_are_purged(tmp_path: Path) -> None:
-    """This keeps the orders file from growing forever."""
-    orders = Orders(tmp_path / "orders.json")
-    orders.carry_out("a", 3)
-    orders.carry_out("b", 1)
-    orders.carry_out("a", 2)
-    assert Orders(tmp_path / "orders.json").done == {"a": 3, "b": 1}
-    orders.retain_only({"b"})
+    """This keeps the commands file from growing forever."""
+    commands = CommandLog(tmp_path / "orders.json")
+    commands.record_completed("a", 3)
+    commands.record_completed("b", 1)
+    commands.record_completed("a", 2)
+    assert CommandLog(tmp_path / "orders.json").done == {"a": 3, "b": 1}
+    commands.retain_only({"b"})
     assert msgspec.json.decode((tmp_path / "orders.json").read_bytes()) == {"b": 1}

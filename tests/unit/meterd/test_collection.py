@@ -98,7 +98,7 @@ def test_late_and_repeated_batches_are_applied_once(site: MeterSite, server: str
     meters = site.meters_of(host)
     for _ in range(3):
         site.env.advance(60)
-        site.run(meters.look())
+        site.run(meters.measure())
     first = meters._outbox.first()
     site.run(meters.send())
     stored = site.measures(f"instance/{server}/metric/cpu")
@@ -146,7 +146,7 @@ def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
     meters = site.meters_of(host)
     before = len(site.measures(f"instance/{server}/metric/vcpus"))
     site.env.advance(600)
-    site.run(meters.look())
+    site.run(meters.measure())
     site.env.advance(-600)
     with pytest.raises(Unavailable):
         site.run(meters.send())
@@ -165,7 +165,7 @@ def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> 
     site.measure(host)
     meters = site.meters_of(host)
     site.env.advance(30)
-    site.run(meters.look())  # This batch is sent only after the server has been deleted.
+    site.run(meters.measure())  # This batch is sent only after the server has been deleted.
     site.env.advance(1)
     site.call("DELETE", f"/servers/{server}")
     site.run_until_idle()

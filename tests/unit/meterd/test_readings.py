@@ -101,7 +101,7 @@ def test_outbox_survives_a_restart(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for _ in range(3):
         outbox.add(signed(outbox))
-    outbox.take_out(1)
+    outbox.remove(1)
     again = Outbox(tmp_path, 1)
     assert (again.number, again.digest) == (3, outbox.digest)
     assert again.first() == outbox.first() != None  # noqa: E711
@@ -111,7 +111,7 @@ def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     for number in (1, 2):
         outbox.add(signed(outbox))
-        outbox.take_out(number)
+        outbox.remove(number)
     again = Outbox(tmp_path, 1)
     assert (again.number, again.digest, again.first()) == (2, outbox.digest, None)
     again.add(signed(again))

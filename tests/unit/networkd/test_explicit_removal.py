@@ -70,7 +70,7 @@ class Agent:
             sorted(plan(state, GROUND).ports),
             [router.id for router in state.routers],
         )
-        retained = msgspec.to_builtins(memory.kept)
+        retained = msgspec.to_builtins(memory.retained)
         done = {"version": state.version, "ports": ports, "routers": routers, "kept": retained}
         self._site.report(self._host, **done)
         return state
@@ -185,7 +185,7 @@ def test_report_during_state_delivery_drops_no_sent_record(
             hearing = asyncio.create_task(site.acall("GET", "//host/node1", who="cloud:service"))
             while not site.database._writing._waiting:
                 await asyncio.sleep(0)
-            last = site.service.told.last("node1", before)
+            last = site.service.sent_versions.last("node1", before)
         await hearing
         return last
 

@@ -34,7 +34,7 @@ class ModelKernel:
         self.pairs: list[tuple[tuple[str, str], tuple[str, str]]] = []
         self.done: list[steps_of.Step] = []
 
-    def see(self, name: str) -> ObservedNamespace | None:
+    def observe(self, name: str) -> ObservedNamespace | None:
         space = self.spaces.get(name)
         if space is None:
             return None
@@ -58,7 +58,7 @@ class ModelKernel:
         making: list[steps_of.Step] = []
         wiring: list[steps_of.Step] = []
         for space in plan.spaces.values():
-            creation_steps, wired = steps(space, self.see(space.name), plan.host_space)
+            creation_steps, wired = steps(space, self.observe(space.name), plan.host_space)
             making += creation_steps
             wiring += wired
         for step in (*making, *wiring):

@@ -48,7 +48,7 @@ def test_any_state_converges_to_any_other(before: HostState, after: HostState) -
         assert kernel.settle(desired) == 0, kernel.done
         assert kernel.spaces.keys() == desired.spaces.keys()
         for space in desired.spaces.values():
-            observed = kernel.see(space.name)
+            observed = kernel.observe(space.name)
             assert observed is not None
             assert space.links.keys() == observed.links.keys() - {"lo"}
 

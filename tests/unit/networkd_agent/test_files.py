@@ -103,7 +103,7 @@ def named_port(number: int, hostname: str, project: str, named_us: int) -> Port:
         "compute:nova",
         hostname=hostname,
         project_id=project,
-        named_us=named_us,
+        hostname_set_us=named_us,
     )
 
 

@@ -28,7 +28,7 @@ def test_failed_poll_does_not_stop_the_agent() -> None:
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
         try:
-            return await host.disturbed()
+            return await host.has_drifted()
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 

@@ -93,10 +93,10 @@ def test_invalid_update_keeps_previous_network_or_router() -> None:
         networks=(msgspec.structs.replace(NETWORK, mtu=7),),
         routers=(msgspec.structs.replace(router, ports=(odd,)),),
     )
-    result = plan(state, HostConfig(HOST), before.things)
+    result = plan(state, HostConfig(HOST), before.resources)
     assert result.faults.keys() == {NET, router.id}
     assert result.spaces == before.spaces
-    assert result.things == before.things
+    assert result.resources == before.resources
     assert planned(state).ports == {}
 
 
@@ -271,7 +271,7 @@ def test_tunnel_address_defaults_to_the_node_address(tmp_path: Path) -> None:
         HOST,
         tunnel_address="192.0.2.9",
         bridges={"public": "br-ex"},
-        tracked_max=agent_settings.conntrack_max(),
+        conntrack_max=agent_settings.conntrack_max(),
     )
     installation = Installation(tmp_path)
     assert agent_settings.internal_port_ranges(installation, config(None)) == ()

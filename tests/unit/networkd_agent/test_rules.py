@@ -49,7 +49,7 @@ def test_tap_without_rules_drops_everything() -> None:
     text = port_security.table({PORT.id: PORT}, {PORT.id: 7}, []).text
     assert 'iifname vmap @senders\n  iifname "tap*" drop' in text
     assert f'"tap{PORT.id[:11]}" : jump p_7' in text
-    free = Port(PORT.id, PORT.network_id, MAC, guarded=False)
+    free = Port(PORT.id, PORT.network_id, MAC, port_security=False)
     text = port_security.table({PORT.id: free}, {PORT.id: 7}, []).text
     assert f'"tap{PORT.id[:11]}" : goto u_7' in text
     assert "meta mark set 0x00070000 update @k_7 { ether saddr } accept\ndrop\n}" in text
