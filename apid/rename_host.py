@@ -20,13 +20,16 @@ HOST_COLUMNS = {  # The column that holds a host name, by table.
     "compute_host": "name",
     "compute_provider": "name",
     "compute_sent_state": "host",
-    **dict.fromkeys(
-        (
-            f"network_{suffix}"
-            for suffix in ("agent", "dhcp", "host", "port", "quarantine", "router", "told")
-        ),
-        "host",
-    ),
+    "network_agent": "host",
+    "network_dhcp": "host",
+    "network_host": "host",
+    "network_port": "host",
+    "network_quarantine": "host",
+    "network_router": "host",
+    "network_sent_state": "host",
+    # The rename can run before the migrations that gave the sent state tables their current names.
+    "compute_told": "host",
+    "network_told": "host",
 }
 ENDS = {"block_service": ("", f"@{BACKEND}")}
 AGGREGATES = sa.table("compute_aggregate", sa.column("id"), sa.column("hosts", sa.JSON))

@@ -15,10 +15,8 @@ from core.sql import rows
 from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness
 
-PAST = {
-    "compute_console",
-    "compute_scheduling_result",
-}  # Historical records, which keep the old name.
+# Historical records, which keep the old name.
+PAST = {"compute_console", "compute_scheduling_result"}
 # Rows in these tables block a rename.
 HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}
 

@@ -312,10 +312,8 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
     small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})
     name, root = booted(small)
     small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": OTHER}})
-    loops = (small.worker, *small.agents.values())
-    tasks: list[asyncio.Task[None]] = [
-        small.loop.create_task(service.run_for_ever()) for service in loops
-    ]
+    loops = (small.worker.run_for_ever(), *(agent.run_forever() for agent in small.agents.values()))
+    tasks: list[asyncio.Task[None]] = [small.loop.create_task(loop) for loop in loops]
     small.wait_for(lambda: small.volumes.all_volumes[root].status == "downloading")
     small.run(small._stop(tasks))
     if imaged:
