@@ -29,7 +29,7 @@ PREFIX = "/identity"
 TYPE = "identity"
 
 
-async def open_authority(
+async def open_service(
     env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
 ) -> Service:
     """Migrate the tables, load the in-memory state and return the identity service."""
@@ -37,7 +37,7 @@ async def open_authority(
     policy = Policy(RULES, policy_file)
     familiar = KnownAddresses()
     vault = Vault(keyring.directory.parent / DIRECTORY, env)
-    authority = Service(
+    service = Service(
         env,
         database,
         policy,
@@ -51,32 +51,35 @@ async def open_authority(
     )
 
     async def follow() -> None:
-        await revocations.follow(database, authority.revoked)
+        await revocations.follow(database, service.revoked)
 
     await follow()
     database.committed.append(follow)
-    return authority
+    return service
 
 
-NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # See docs/reference/conformance-identity.md.
+NOT_IMPLEMENTED = (
+    "v3/OS-OAUTH1",
+    "v3/OS-SIMPLE-CERT",
+)  # See docs/reference/conformance-identity.md.
 
 
-def routes_of(authority: Service) -> list[Route]:
+def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Identity API."""
-    routes = [route for resource in RESOURCES for route in resource(authority).routes()]
+    routes = [route for resource in RESOURCES for route in resource(service).routes()]
     return routes + Discovery(routes).routes()
 
 
-def make_app(authority: Service, address: str) -> App:
+def create_app(service: Service, address: str) -> App:
     """Create the Identity API application.
 
     `address` (`http://host:port`) is the default for requests that do not name one.
     """
     return App(
-        authority.env,
-        RouteTable(routes_of(authority), not_built=NOT_BUILT),
+        service.env,
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
-        policy=authority.policy,
-        authenticate=authenticator(authority, TYPE, PREFIX),
+        policy=service.policy,
+        authenticate=authenticator(service, TYPE, PREFIX),
         address=address,
     )

@@ -15,7 +15,7 @@ from core.auth.revocation import RevocationList
 from core.env import Env
 from core.sql.database import Database
 
-TOKEN_LIFE_S = 3600
+TOKEN_LIFETIME_S = 3600
 TREE_DEPTH_MAX = 5
 
 
@@ -29,7 +29,7 @@ class Service(NamedTuple):
     hasher: Hasher
     revoked: RevocationList
     vault: Vault
-    familiar: KnownAddresses
+    known_addresses: KnownAddresses
     oidc: OpenIdConnect
     settings: Settings = Settings()
 

@@ -9,20 +9,20 @@ from __future__ import annotations
 
 from authd.service import Service
 
-KEPT_MAX = 1000
+CACHED_MAX = 1000
 FRESH_US = 2_000_000
 
 Key = tuple[str, bool]
 
 
-class Views:
+class TokenBodyCache:
     """Cached token bodies, keyed by the token and whether they include the catalog."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
         self._bodies: dict[Key, tuple[bytes, int]] = {}
         self.generation = 0
-        authority.database.committed.append(self._changed)
+        service.database.committed.append(self._changed)
 
     async def _changed(self) -> None:
         self.generation += 1
@@ -34,8 +34,8 @@ class Views:
         if entry is None:
             return None
         body, made_us = entry
-        shared = not self._authority.database.sqlite
-        if shared and self._authority.now_us() - made_us > FRESH_US:
+        shared = not self._service.database.sqlite
+        if shared and self._service.now_us() - made_us > FRESH_US:
             return None
         return body
 
@@ -43,6 +43,6 @@ class Views:
         """Cache a body that was read in `generation`, unless a commit has happened since."""
         if generation != self.generation:
             return
-        if len(self._bodies) >= KEPT_MAX:
+        if len(self._bodies) >= CACHED_MAX:
             self._bodies.clear()
-        self._bodies[key] = (body, self._authority.now_us())
+        self._bodies[key] = (body, self._service.now_us())

@@ -78,7 +78,7 @@ def location(volume_id: str, snapshot_id: str) -> str:
     return f"{SCHEME}{volume_id}/{snapshot_id}"
 
 
-def rounded(size: int) -> int:
+def round_up_to_block(size: int) -> int:
     """Round a size in bytes up to a multiple of the volume block size."""
     return -(-size // BLOCK_BYTES) * BLOCK_BYTES
 
@@ -102,7 +102,7 @@ def data_runs(piece: bytes) -> list[tuple[int, int]]:
     return runs
 
 
-async def pieces(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
+async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
     """Regroup a stream into pieces of `size` bytes; the last may be shorter."""
     parts: list[bytes] = []
     gathered = 0
@@ -121,9 +121,9 @@ async def pieces(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> Async
 class Contents:
     """Access to the volumes that hold image data."""
 
-    def __init__(self, library: Service) -> None:
-        self._library = library
-        self._volumes = library.volumes
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._volumes = service.volumes
 
     async def store(
         self, volume_id: str, chunks: AsyncIterator[bytes], *, size_hint: int, size_max: int
@@ -137,8 +137,8 @@ class Contents:
         """
         if size_hint > size_max:
             raise too_large(size_max)
-        await self._volumes.create(volume_id, rounded(size_hint))
-        disk = await self._volumes.attach(volume_id, self._library.owner)
+        await self._volumes.create(volume_id, round_up_to_block(size_hint))
+        disk = await self._volumes.attach(volume_id, self._service.owner)
         try:
             return await self._fill(disk, chunks, size_max)
         finally:
@@ -146,15 +146,15 @@ class Contents:
 
     async def _fill(self, disk: Disk, chunks: AsyncIterator[bytes], size_max: int) -> Stored:
         digests = Digests()
-        async for piece in pieces(chunks):
+        async for piece in rechunk(chunks):
             offset = digests.size
             if offset + len(piece) > size_max:
                 raise too_large(size_max)
             if offset + len(piece) > disk.size:
-                await disk.resize(rounded(offset + len(piece)))
-            runs = await self._library.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
+                await disk.resize(round_up_to_block(offset + len(piece)))
+            runs = await self._service.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
             digesting = asyncio.ensure_future(
-                self._library.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]
+                self._service.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]
             )
             try:
                 for begin, length in runs:
@@ -216,7 +216,7 @@ class Contents:
 
     async def _digest(self, digests: Digests, disk: Disk, extent: Extent, size: int) -> None:
         """Hash one extent, whose last block may extend beyond `size`."""
-        offload = self._library.env.offload
+        offload = self._service.env.offload
         end = min(extent.offset + extent.length, size)
         while digests.size < end:
             left = end - digests.size

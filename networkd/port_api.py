@@ -21,12 +21,12 @@ from networkd.api.listing import View
 from networkd.api.ports import HOST_ID, Ports, port_view
 from networkd.api.resource import pop_owner_project, target_of, touch
 from networkd.contract import Subnet
-from networkd.converters import decoded
+from networkd.converters import decode_attributes
 from networkd.db import networks, ports, security_groups
-from networkd.fault import absent, in_use
+from networkd.fault import in_use, resource_not_found
 from networkd.hostsync import sent_state
 from networkd.hostsync.desired_state import subnet_of
-from networkd.hostsync.invalidation import changing, tell
+from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.ipam import quarantine
 from networkd.service import Service
 from networkd.states import PortEvent
@@ -97,7 +97,7 @@ class PortAPI:
         condition = table.c.id.in_(ids) if ids else usable
         statement = sa.select(table).where(condition).order_by(table.c.created_us, table.c.id)
         visible = [
-            row for row in await rows.fetch_all(db, statement) if networks.may_see(caller, row)
+            row for row in await rows.fetch_all(db, statement) if networks.is_visible(caller, row)
         ]
         return [
             candidate for candidate in await _networks(db, visible) if ids or candidate.subnet_ids
@@ -173,7 +173,7 @@ class PortAPI:
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
         """Return a port that the caller may see, or raise NotFound."""
-        _, view = await self._ports.seen(db, context.under(self._service.policy), port_id)
+        _, view = await self._ports.get_with_view(db, context.under(self._service.policy), port_id)
         return (await _ports(db, [view]))[0]
 
     async def ports(self, db: Connection, port_ids: Sequence[str]) -> list[Port]:
@@ -215,15 +215,15 @@ class PortAPI:
         if address:
             body["fixed_ips"] = [{"ip_address": address}]
         values = {
-            **decoded(self._ports.attributes, body, new=True),
+            **decode_attributes(self._ports.attributes, body, new=True),
             "project_id": pop_owner_project(caller, {"project_id": project_id}),
             **_bound(binding),
         }
-        (name,) = await self._ports.make(db, caller, [(values, list(body))])
-        await tell(db, self._service, "port", name)
+        (name,) = await self._ports.create_checked(db, caller, [(values, list(body))])
+        await notify_hosts(db, self._service, "port", name)
         row = await ports.get(db, name)
-        addresses = (await ports.addresses_of(db, [name])).get(name, [])
-        members = (await ports.groups_of(db, [name])).get(name, [])
+        addresses = (await ports.get_addresses(db, [name])).get(name, [])
+        members = (await ports.get_group_ids(db, [name])).get(name, [])
         return _port(port_view(row, addresses, members))
 
     async def bind_port(
@@ -236,7 +236,7 @@ class PortAPI:
             Conflict: Another device has the port.
         """
         caller = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, caller, port_id)
+        row, view = await self._ports.get_with_view(db, caller, port_id)
         is_in_use = row["device_id"] not in {"", binding.device_id}
         if is_in_use and not self._service.env.mutant_enabled("port-not-asked"):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
@@ -261,7 +261,7 @@ class PortAPI:
         if row is None or row["device_id"] != binding.device_id:
             return
         if row["dns_name"] in {"", binding.hostname} and row["dns_name"] != hostname:
-            await self._change(db, self._own(), row, {"dns_name": hostname})
+            await self._change(db, self._service_context(), row, {"dns_name": hostname})
 
     async def release_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
@@ -274,7 +274,7 @@ class PortAPI:
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             unbound = {**_bound(Binding("", "", "")), "dns_name": ""}
-            await self._change(db, self._own(), row, unbound)
+            await self._change(db, self._service_context(), row, unbound)
             if let_go:
                 await quarantine.lift(db, row)
 
@@ -291,20 +291,20 @@ class PortAPI:
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             async with changing(db, self._service, "port", port_id):
-                await self._ports.delete(db, self._own(), row)
+                await self._ports.delete(db, self._service_context(), row)
             if let_go:
                 await quarantine.lift(db, row)
 
-    async def remove_retained(self, db: Connection, host: str, thing_id: str) -> None:
+    async def remove_retained(self, db: Connection, host: str, resource_id: str) -> None:
         """Order a host to remove a retained port or router that the database lacks.
 
         Raises:
             Conflict: The port or router exists in the database.
         """
         for table in (ports.TABLE, router.router):
-            if await rows.by_id(db, table, thing_id) is not None:
-                raise in_use("PortInUse", f"{thing_id} is there.")
-        await sent_state.remember(db, host, [thing_id])
+            if await rows.by_id(db, table, resource_id) is not None:
+                raise in_use("PortInUse", f"{resource_id} is there.")
+        await sent_state.record_sent(db, host, [resource_id])
         await self._service.changes.add(db, [host])
 
     async def set_groups(
@@ -317,7 +317,7 @@ class PortAPI:
             Refused: The change is not allowed.
         """
         caller = context.under(self._service.policy)
-        row, view = await self._ports.seen(db, caller, port_id)
+        row, view = await self._ports.get_with_view(db, caller, port_id)
         changes = {"security_groups": list(group_ids)}
         self._ports.permit_change(caller, target_of(view), changes)
         await self._change(db, caller, row, changes)
@@ -327,7 +327,7 @@ class PortAPI:
             await self._ports.update(db, caller, row, changes)
         await touch(db, self._service, ports.TABLE, row["id"])
 
-    def _own(self) -> RequestContext:
+    def _service_context(self) -> RequestContext:
         """Return the context for operations that Networking performs on its own behalf."""
         return RequestContext(self._service.policy, SERVICE)
 
@@ -358,7 +358,7 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
         row["id"] for row in group_rows if row["name"] == name
     ]
     if not fitting:
-        raise absent("Security group", name)
+        raise resource_not_found("Security group", name)
     if len(fitting) > 1:
         raise in_use(
             "NoUniqueMatch",
@@ -370,7 +370,7 @@ def _group_id(group_rows: Sequence[Row], name: str) -> str:
 
 async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network]:
     """Convert network rows to `Network` values, with subnets listed oldest first."""
-    carried = await networks.carried(db)
+    carried = await networks.get_physical_mtus(db)
     subnets: dict[str, list[str]] = {row["id"]: [] for row in network_rows}
     for subnet in await rows.filter_in(
         db, network.subnet, "network_id", subnets, "created_us", "id"

@@ -9,18 +9,18 @@ import msgspec
 from authd.api import domains as domains_api
 from authd.api import projects as projects_api
 from authd.assignment import grants
-from authd.assignment.available_scopes import reachable
+from authd.assignment.available_scopes import list_available
 from authd.catalog import render as catalog_render
-from authd.credential.delegation import refuse_other_tokens
+from authd.credential.delegation import reject_other_tokens
 from authd.credential.trustees import with_trust
 from authd.login import mfa_rules
-from authd.login.auth_result import AuthResult, joined
-from authd.login.methods import METHODS, Attempt, of_identity
+from authd.login.auth_result import AuthResult, combine
+from authd.login.methods import METHODS, Attempt, result_for_identity
 from authd.login.scope import Scope, scope_of
 from authd.service import Service
-from authd.times import instant
+from authd.times import format_time
 from authd.token import revocations, tokens
-from authd.views import Views
+from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
@@ -32,7 +32,7 @@ from core.auth.revocation import AUDIT
 from core.auth.token import NONCE_BYTES, RECEIPT_PREFIX, audit_text, seal, unseal
 from core.errors import Refused
 
-RECEIPT_LIFE_US = 300_000_000
+RECEIPT_LIFETIME_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
 LOGIN = ObjectSchema(
     {
@@ -51,11 +51,11 @@ LOGIN = ObjectSchema(
 class Auth:
     """Operations on tokens."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
-        self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-        self._views = Views(authority)
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._verifier = Authenticator(service.env, service.keyring, service.revoked)
+        self._views = TokenBodyCache(service)
 
     def routes(self) -> list[Route]:
         return [
@@ -73,14 +73,14 @@ class Auth:
         """Authenticate the caller and issue a token for the requested scope."""
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
-        proof = await self._prove(call, auth["identity"])
+        proof = await self._authenticate(call, auth["identity"])
         if not mfa_rules.satisfied(proof.user["options"], proof.methods):
             return self._receipt(proof)
         if scope.kind == "trust":
-            proof = await with_trust(self._authority, proof, scope.name.id or scope.name.name)
-        return await issued(self._authority, call, proof, scope)
+            proof = await with_trust(self._service, proof, scope.name.id or scope.name.name)
+        return await issue_token_response(self._service, call, proof, scope)
 
-    async def _prove(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
+    async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
         """Combine the results of the receipt and all authentication methods.
 
         TOTP runs last, because it is checked only together with another method.
@@ -88,7 +88,7 @@ class Auth:
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
             raise bad_request("Expecting to find a method in identity.methods.")
-        proof = await self._earlier(call)
+        proof = await self._result_from_receipt(call)
         for name in names:
             method = METHODS.get(name)
             if method is None:
@@ -96,14 +96,14 @@ class Auth:
             payload = identity.get(name)
             if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
-            result = await method(self._authority, payload, Attempt(call.request.peer, proof))
-            proof = result if proof is None else joined(proof, result)
+            result = await method(self._service, payload, Attempt(call.request.peer, proof))
+            proof = result if proof is None else combine(proof, result)
         assert proof is not None
         return proof
 
     # -- receipts for multi-step login ------------------------------------------------------------
 
-    async def _earlier(self, call: ApiRequest) -> AuthResult | None:
+    async def _result_from_receipt(self, call: ApiRequest) -> AuthResult | None:
         """Return the result recorded in the request's receipt, or None without one.
 
         Raises:
@@ -113,13 +113,13 @@ class Auth:
         if presented is None:
             return None
         try:
-            receipt = unseal(self._authority.keyring.keys, presented, RECEIPT_PREFIX)
+            receipt = unseal(self._service.keyring.keys, presented, RECEIPT_PREFIX)
         except Refused:
             raise unauthorized("The auth receipt is invalid or expired.") from None
-        now_us = self._authority.now_us()
-        if now_us >= receipt.expires_us or self._authority.revoked.revoked(receipt):
+        now_us = self._service.now_us()
+        if now_us >= receipt.expires_us or self._service.revoked.revoked(receipt):
             raise unauthorized("The auth receipt is invalid or expired.")
-        earlier = await of_identity(self._authority, receipt)
+        earlier = await result_for_identity(self._service, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
     def _receipt(self, proof: AuthResult) -> ApiResponse:
@@ -130,18 +130,18 @@ class Auth:
         """
         if proof.expires_us is not None or proof.application_credential is not None:
             raise unauthorized()
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         identity = Identity(
             user_id=proof.user["id"],
             user_domain_id=proof.user["domain_id"],
             methods=proof.methods,
             issued_us=proof.read_us or now_us,
-            expires_us=now_us + RECEIPT_LIFE_US,
-            audit_ids=(audit_text(self._authority.env.random_bytes(16)),),
+            expires_us=now_us + RECEIPT_LIFETIME_US,
+            audit_ids=(audit_text(self._service.env.random_bytes(16)),),
         )
-        key = self._authority.keyring.primary
+        key = self._service.keyring.primary
         assert key is not None
-        nonce = self._authority.env.random_bytes(NONCE_BYTES)
+        nonce = self._service.env.random_bytes(NONCE_BYTES)
         body = {
             "receipt": {
                 "methods": list(proof.methods),
@@ -150,8 +150,8 @@ class Auth:
                     "name": proof.user["name"],
                     "domain": {"id": proof.user["domain_id"]},
                 },
-                "issued_at": instant(identity.issued_us),
-                "expires_at": instant(identity.expires_us),
+                "issued_at": format_time(identity.issued_us),
+                "expires_at": format_time(identity.expires_us),
             },
             "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(proof.user["options"])),
         }
@@ -195,24 +195,24 @@ class Auth:
         """Revoke the subject token, but not the tokens derived from it."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
-        refuse_other_tokens(call.identity, subject)
+        reject_other_tokens(call.identity, subject)
         async with self._database.write() as db:
-            now_us = self._authority.now_us()
-            login = revocations.log_in_of(subject)
-            await revocations.add_part(db, login, AUDIT, subject.audit_id, now_us)
+            now_us = self._service.now_us()
+            login = revocations.parent_mark_of(subject)
+            await revocations.add_under_parent(db, login, AUDIT, subject.audit_id, now_us)
 
     # -- scopes available to the caller -----------------------------------------------------------
 
     async def catalog(self, call: ApiRequest) -> dict[str, Any]:
         """Return the service catalog for the caller's token."""
         async with self._database.read() as db:
-            entries = await catalog_render.of(db, call.identity)
+            entries = await catalog_render.catalog_for(db, call.identity)
         return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the enabled projects on which the caller has a role."""
         async with self._database.read() as db:
-            project_rows = await reachable(
+            project_rows = await list_available(
                 db, call.identity.user_id, "project", groups_of(call.identity)
             )
         enabled = [row for row in project_rows if row["enabled"]]
@@ -221,7 +221,7 @@ class Auth:
     async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """List the enabled domains on which the caller has a role."""
         async with self._database.read() as db:
-            domain_rows = await reachable(
+            domain_rows = await list_available(
                 db, call.identity.user_id, "domain", groups_of(call.identity)
             )
         enabled = [row for row in domain_rows if row["enabled"]]
@@ -240,11 +240,11 @@ def groups_of(identity: Identity) -> tuple[str, ...]:
     return identity.federation[2] if identity.federation else ()
 
 
-async def issued(
-    authority: Service, call: ApiRequest, proof: AuthResult, scope: Scope
+async def issue_token_response(
+    service: Service, call: ApiRequest, proof: AuthResult, scope: Scope
 ) -> ApiResponse:
     """Issue a token and return the response that carries it."""
-    async with authority.database.read() as db:
-        identity = await tokens.identity_for(authority, db, proof, scope)
+    async with service.database.read() as db:
+        identity = await tokens.identity_for(service, db, proof, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
-    return ApiResponse(body, 201, (("X-Subject-Token", tokens.sealed(authority, identity)),))
+    return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(service, identity)),))

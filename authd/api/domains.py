@@ -55,9 +55,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Domains:
     """Operations on domains."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path = "/v3/domains/{domain_id}"
@@ -80,7 +80,7 @@ class Domains:
             filters["id"] = scope_domain_id
         async with self._database.read() as db:
             domain_rows = await rows.filter_by(db, domains.TABLE, is_domain=True, **filters)
-            domain_rows = await tags.joined(db, domain_rows)
+            domain_rows = await tags.with_tags(db, domain_rows)
         return collection(call, "domains", domain_rows, render, "name", "description")
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -89,7 +89,7 @@ class Domains:
         attributes = call.part("domain")
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
-            "id": attributes.get("explicit_domain_id") or self._authority.new_id(),
+            "id": attributes.get("explicit_domain_id") or self._service.new_id(),
             "name": columns["name"],
             "description": columns.get("description") or "",
             "enabled": columns.get("enabled", True),
@@ -99,14 +99,14 @@ class Domains:
         async with self._database.write() as db:
             await domains.create(db, row)
             await tags.replace(db, row["id"], attributes.get("tags", []))
-            row["tags"] = await tags.of(db, row["id"])
+            row["tags"] = await tags.get_tags(db, row["id"])
         return {"domain": render(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a domain."""
         async with self._database.read() as db:
             row = await domains.get(db, call.variables["domain_id"])
-            row["tags"] = await tags.of(db, row["id"])
+            row["tags"] = await tags.get_tags(db, row["id"])
         call.allow(domain=row)
         return {"domain": render(call, row)}
 
@@ -126,10 +126,10 @@ class Domains:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
             more = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **more}
-            await domains.update(db, row, changes, self._authority.now_us())
+            await domains.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])
-            changes["tags"] = await tags.of(db, row["id"])
+            changes["tags"] = await tags.get_tags(db, row["id"])
         return {"domain": render(call, {**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -138,4 +138,4 @@ class Domains:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)
             immutable.check_delete("domain", row)
-            await domains.delete(db, row, self._authority.now_us())
+            await domains.delete(db, row, self._service.now_us())

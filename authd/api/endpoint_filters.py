@@ -48,9 +48,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class EndpointGroups:
     """Operations on endpoint groups and their project associations."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
@@ -87,7 +87,7 @@ class EndpointGroups:
                 "GET",
                 f"{TOP}/projects/{{project_id}}/endpoint_groups",
                 "identity:list_endpoint_groups_for_project",
-                self.of_project,
+                self.list_for_project,
             ),
         ]
 
@@ -103,7 +103,7 @@ class EndpointGroups:
         call.allow()
         attributes = call.part("endpoint_group")
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "name": attributes["name"],
             "description": attributes.get("description"),
             "filters": attributes["filters"],
@@ -140,7 +140,7 @@ class EndpointGroups:
         """List the projects associated with an endpoint group."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            project_rows = await endpoint_filters.projects_of(
+            project_rows = await endpoint_filters.get_projects(
                 db, GROUP_LINKS, endpoint_group_id=row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")
@@ -166,7 +166,7 @@ class EndpointGroups:
         """Check that an endpoint group is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
-            if not await endpoint_filters.linked(db, GROUP_LINKS, **pair):
+            if not await endpoint_filters.is_linked(db, GROUP_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
         return {"project_endpoint_group": pair}
 
@@ -175,20 +175,20 @@ class EndpointGroups:
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, GROUP_LINKS, **await self._pair(db, call))
 
-    async def of_project(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_for_project(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoint groups of a project."""
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            group_rows = await endpoint_filters.groups_of(db, project["id"])
+            group_rows = await endpoint_filters.get_project_groups(db, project["id"])
         return collection(call, "endpoint_groups", group_rows, render, "name")
 
 
 class ProjectEndpoints:
     """Operations on the association of a project with single endpoints."""
 
-    def __init__(self, authority: Service) -> None:
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top = f"{TOP}/projects/{{project_id}}/endpoints"
@@ -212,7 +212,7 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
-            endpoint_rows = await endpoint_filters.endpoints_of(db, project["id"])
+            endpoint_rows = await endpoint_filters.get_project_endpoints(db, project["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
     async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
@@ -230,7 +230,7 @@ class ProjectEndpoints:
         """Check that an endpoint is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
-            if not await endpoint_filters.linked(db, ENDPOINT_LINKS, **pair):
+            if not await endpoint_filters.is_linked(db, ENDPOINT_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
 
     async def remove(self, call: ApiRequest) -> None:
@@ -243,7 +243,7 @@ class ProjectEndpoints:
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-            project_rows = await endpoint_filters.projects_of(
+            project_rows = await endpoint_filters.get_projects(
                 db, ENDPOINT_LINKS, endpoint_id=row["id"]
             )
         return collection(call, "projects", project_rows, project_api.render, "name")

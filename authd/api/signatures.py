@@ -10,7 +10,7 @@ import base64
 import binascii
 from typing import Any
 
-from authd.credential.access_keys import signer_of
+from authd.credential.access_keys import get_signer
 from authd.service import Service
 from authd.token import tokens
 from core.api.call import ApiRequest, ApiResponse
@@ -50,8 +50,8 @@ EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, least=1)
 class Signatures:
     """Verification of signatures for services."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
+    def __init__(self, service: Service) -> None:
+        self._service = service
 
     def routes(self) -> list[Route]:
         return [
@@ -80,32 +80,32 @@ class Signatures:
         fields = call.body.get("ec2Credentials") or call.body.get("credentials")
         if fields is None:
             raise bad_request("Expecting to find ec2Credentials in the request body.")
-        request = described(fields)
+        request = parse_signed_request(fields)
         secret, identity = await self._signer(request.access)
         try:
-            ec2_signature.verify(request, secret, self._authority.now_us() // 1_000_000)
+            ec2_signature.verify(request, secret, self._service.now_us() // 1_000_000)
         except Refused:
             raise unauthorized() from None
         body = await self._render(call, identity)
         assert identity is not None, "the signature of an unknown key never verifies"
-        token = tokens.sealed(self._authority, identity)
+        token = tokens.encrypt_token(self._service, identity)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
         """Return a key's secret and identity. An unknown key gets a random secret."""
-        signer = await signer_of(self._authority, access)
+        signer = await get_signer(self._service, access)
         if signer is None:
-            return self._authority.env.random_bytes(16).hex(), None
+            return self._service.env.random_bytes(16).hex(), None
         return signer
 
     async def _render(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
         if identity is None:
             raise unauthorized()
-        async with self._authority.database.read() as db:
+        async with self._service.database.read() as db:
             return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
-def described(fields: dict[str, Any]) -> SignedRequest:
+def parse_signed_request(fields: dict[str, Any]) -> SignedRequest:
     """Build a SignedRequest from a request body, or raise a 400 Fault."""
     params, headers = fields.get("params", {}), fields.get("headers", {})
     for section in (params, headers):

@@ -6,14 +6,14 @@ from collections.abc import Collection
 from typing import Any
 
 from authd.api import roles as role_api
-from authd.api.application_credentials import role_of, time_of
+from authd.api.application_credentials import get_role, parse_expiry
 from authd.assignment import grants
 from authd.credential import redelegation, trusts
-from authd.credential.delegation import refuse_for_trusts, refuse_other_trusts
+from authd.credential.delegation import reject_for_trusts, reject_other_trusts
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
-from authd.times import instant_or_none
+from authd.times import format_optional_time
 from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection
@@ -66,7 +66,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "project_id": row["project_id"],
         "impersonation": row["impersonation"],
         "remaining_uses": row["remaining_uses"],
-        "expires_at": instant_or_none(row["expires_us"]),
+        "expires_at": format_optional_time(row["expires_us"]),
         "deleted_at": None,
         "redelegation_count": row["redelegation_count"],
         "redelegated_trust_id": row["redelegated_trust_id"],
@@ -77,9 +77,9 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
 class Trusts:
     """Operations on trusts."""
 
-    def __init__(self, authority: Service) -> None:
-        self._authority = authority
-        self._database = authority.database
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
 
     def routes(self) -> list[Route]:
         top, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
@@ -103,7 +103,7 @@ class Trusts:
             call.allow("identity:list_trusts_for_trustee", trust=filters)
         else:
             call.allow()
-        refuse_for_trusts(call.identity)
+        reject_for_trusts(call.identity)
         async with self._database.read() as db:
             trust_rows = await rows.filter_by(db, trusts.TABLE, **filters)
         return collection(call, "trusts", trust_rows, render)
@@ -115,15 +115,15 @@ class Trusts:
         """
         attributes, identity = call.part("trust"), call.identity
         call.allow(trust={"trustor_user_id": attributes["trustor_user_id"]})
-        refuse_for_trusts(identity)
+        reject_for_trusts(identity)
         if identity.user_id != attributes["trustor_user_id"]:
             raise forbidden("The authenticated user should match the trustor")
         if attributes.get("project_id") and not attributes.get("roles"):
             raise forbidden("At least one role should be specified")
-        now_us = self._authority.now_us()
+        now_us = self._service.now_us()
         extra = {name: attributes[name] for name in attributes if name not in COLUMNS | UNSETTABLE}
         row: Row = {
-            "id": self._authority.new_id(),
+            "id": self._service.new_id(),
             "trustor_user_id": attributes["trustor_user_id"],
             "trustee_user_id": attributes["trustee_user_id"],
             "project_id": attributes.get("project_id"),
@@ -132,35 +132,37 @@ class Trusts:
             "redelegation_count": redelegation.depth_of(attributes),
             "redelegated_trust_id": None,
             "created_us": now_us,
-            "expires_us": time_of(attributes.get("expires_at"), now_us),
+            "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
             "extra": extra,
         }
         async with self._database.write() as db:
             await users.get(db, row["trustee_user_id"])
             role_ids = {
-                (await role_of(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
+                (await get_role(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
             }
             source = row
             if identity.trust_id:
-                source = await self._below(db, identity.trust_id, attributes, row, role_ids)
+                source = await self._link_to_parent(
+                    db, identity.trust_id, attributes, row, role_ids
+                )
             await self._check_trustor_roles(db, source, row["project_id"], role_ids)
             await trusts.create(db, row, role_ids)
-            return {"trust": await self._whole(db, call, row)}
+            return {"trust": await self._render_with_roles(db, call, row)}
 
-    async def _below(
+    async def _link_to_parent(
         self, db: Connection, parent_id: str, attributes: Row, row: Row, role_ids: Collection[str]
     ) -> Row:
         """Link a redelegated trust to its parent, and return the root of the chain."""
-        parent = await trusts.get(db, parent_id, self._authority.now_us())
-        parent_role_ids = {role["id"] for role in await trusts.roles_of(db, parent_id)}
-        redelegation.check_below(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
+        parent = await trusts.get(db, parent_id, self._service.now_us())
+        parent_role_ids = {role["id"] for role in await trusts.get_roles(db, parent_id)}
+        redelegation.check_child(parent, attributes, parent_roles=parent_role_ids, roles=role_ids)
         row["redelegated_trust_id"] = parent_id
-        row["redelegation_count"] = redelegation.depth_below(
+        row["redelegation_count"] = redelegation.child_depth(
             parent["redelegation_count"], attributes
         )
-        row["expires_us"] = redelegation.end_below(parent["expires_us"], row["expires_us"])
+        row["expires_us"] = redelegation.child_expiry(parent["expires_us"], row["expires_us"])
         while parent["redelegated_trust_id"]:
-            parent = await trusts.get(db, parent["redelegated_trust_id"], self._authority.now_us())
+            parent = await trusts.get(db, parent["redelegated_trust_id"], self._service.now_us())
         return parent
 
     async def _check_trustor_roles(
@@ -175,9 +177,11 @@ class Trusts:
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))
 
-    async def _whole(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_with_roles(
+        self, db: Connection, call: ApiRequest, row: Row
+    ) -> dict[str, Any]:
         """Render a trust with its roles."""
-        role_rows = await trusts.roles_of(db, row["id"])
+        role_rows = await trusts.get_roles(db, row["id"])
         roles_url = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
         return {
             **render(call, row),
@@ -187,29 +191,29 @@ class Trusts:
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.absence_is_open = True  # An exhausted trust returns 404 to its trustee.
-        row = await trusts.get(db, call.variables["trust_id"], self._authority.now_us())
+        row = await trusts.get(db, call.variables["trust_id"], self._service.now_us())
         parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
         call.allow(trust=parties)
-        refuse_for_trusts(call.identity)
+        reject_for_trusts(call.identity)
         return row
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a trust."""
         async with self._database.read() as db:
-            return {"trust": await self._whole(db, call, await self._get(db, call))}
+            return {"trust": await self._render_with_roles(db, call, await self._get(db, call))}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a trust and all trusts redelegated from it."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            refuse_other_trusts(call.identity, row["redelegated_trust_id"])
-            await trusts.delete(db, row["id"], self._authority.now_us())
+            reject_other_trusts(call.identity, row["redelegated_trust_id"])
+            await trusts.delete(db, row["id"], self._service.now_us())
 
     async def roles(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles that a trust delegates."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-            role_rows = await trusts.roles_of(db, row["id"])
+            role_rows = await trusts.get_roles(db, row["id"])
         return collection(call, "roles", role_rows, role_api.render)
 
     async def role(self, call: ApiRequest) -> dict[str, Any]:
@@ -219,7 +223,7 @@ class Trusts:
             row = await self._get(db, call)
             matches = [
                 role_row
-                for role_row in await trusts.roles_of(db, row["id"])
+                for role_row in await trusts.get_roles(db, row["id"])
                 if role_row["id"] == role_id
             ]
         if not matches:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from authd.assignment import grants, roles
-from authd.federation.mapping import Mapped, MappedUser, claims_of, map_claims
+from authd.federation.mapping import MappedUser, MappingResult, claims_of, map_claims
 from authd.identity import users
 from authd.login.auth_result import AuthResult
 from authd.resource import domains, projects
@@ -20,12 +20,12 @@ from core.sql.rows import Row
 PROVIDERS = federation.identity_provider
 PROTOCOLS = federation.protocol
 MAPPINGS = federation.mapping
-KNOWN = federation.federated_user
+FEDERATED_USERS = federation.federated_user
 SERVICES = federation.service_provider
 UNIQUE_CHARS_MAX = 255
 
 
-async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
+async def get_protocol(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
     """Return the provider, protocol and mapping rows, or raise a 404 Fault."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
     protocol_rows = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
@@ -37,16 +37,16 @@ async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Ro
     return provider, protocol_rows[0], mapping
 
 
-async def prove(
-    authority: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
+async def authenticate(
+    service: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
 ) -> AuthResult:
     """Map verified claims to a local user and return the authentication result.
 
     Raises:
         Fault: The claims map to no enabled user (401), or the protocol is unknown (404).
     """
-    async with authority.database.write() as db:
-        provider, _, mapping = await protocol_of(db, idp_id, protocol_id)
+    async with service.database.write() as db:
+        provider, _, mapping = await get_protocol(db, idp_id, protocol_id)
         if provider["remote_ids"] and claims.get("iss") not in provider["remote_ids"]:
             raise unauthorized("The issuer is not one of the identity provider's remote ids.")
         mapped = map_claims(mapping["rules"], claims_of(claims))
@@ -54,13 +54,13 @@ async def prove(
             user = await _local_user(db, mapped.user, provider["domain_id"])
         else:
             subject = str(claims.get("sub") or mapped.user.id or mapped.user.name)
-            user = await _shadow_user(authority, db, (provider, protocol_id, subject), mapped.user)
-            await _provision(authority, db, provider["domain_id"], user, mapped)
+            user = await _shadow_user(service, db, (provider, protocol_id, subject), mapped.user)
+            await _provision(service, db, provider["domain_id"], user, mapped)
         groups = await _groups(db, mapped, provider["domain_id"])
     if not user["enabled"]:
         raise unauthorized()
     ttl = provider["authorization_ttl"]
-    expires_us = None if not ttl else authority.now_us() + ttl * 60_000_000
+    expires_us = None if not ttl else service.now_us() + ttl * 60_000_000
     return AuthResult(
         user, ("mapped",), expires_us, federation=(idp_id, protocol_id, tuple(groups))
     )
@@ -89,23 +89,23 @@ async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> 
 
 
 async def _shadow_user(
-    authority: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
+    service: Service, db: Connection, federated_id: tuple[Row, str, str], mapped_user: MappedUser
 ) -> Row:
     """Return the shadow user for a federated identity, creating it on first login."""
     provider, protocol_id, subject = federated_id
     key = {"idp_id": provider["id"], "protocol_id": protocol_id}
     key["unique_id"] = subject[:UNIQUE_CHARS_MAX]
-    conditions = [KNOWN.c[name] == value for name, value in key.items()]
-    link = await rows.fetch_one(db, KNOWN.select().where(*conditions))
+    conditions = [FEDERATED_USERS.c[name] == value for name, value in key.items()]
+    link = await rows.fetch_one(db, FEDERATED_USERS.select().where(*conditions))
     if link is not None:
         return await users.get(db, link["user_id"])
     domain_id = provider["domain_id"]
     name = mapped_user.name
     if await users.get_by_name(db, domain_id, name) is not None:
         name = f"{name} ({provider['id']}/{protocol_id}/{subject})"[:255]
-    now_us = authority.now_us()
+    now_us = service.now_us()
     row: Row = {
-        "id": authority.new_id(),
+        "id": service.new_id(),
         "domain_id": domain_id,
         "name": name,
         "enabled": True,
@@ -118,11 +118,11 @@ async def _shadow_user(
         "failed_us": 0,
     }
     await users.create(db, row)
-    await rows.insert(db, KNOWN, {**key, "user_id": row["id"]})
+    await rows.insert(db, FEDERATED_USERS, {**key, "user_id": row["id"]})
     return row
 
 
-async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
+async def _groups(db: Connection, mapped: MappingResult, default: str) -> list[str]:
     """Return the IDs of the mapped groups that exist."""
     group_ids = [
         group_id
@@ -138,14 +138,14 @@ async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
 
 
 async def _provision(
-    authority: Service, db: Connection, domain_id: str, user: Row, mapped: Mapped
+    service: Service, db: Connection, domain_id: str, user: Row, mapped: MappingResult
 ) -> None:
     """Create any missing mapped projects, and grant the user the mapped roles."""
     for name, role_names in mapped.projects:
         project = await projects.get_by_name(db, domain_id, name)
         if project is None:
             project = {
-                "id": authority.new_id(),
+                "id": service.new_id(),
                 "domain_id": domain_id,
                 "parent_id": domain_id,
                 "name": name,

@@ -105,7 +105,7 @@ def check(config: Mapping[str, Any]) -> None:
             check_name(section, option)
 
 
-async def of(db: Connection, domain_id: str) -> Options:
+async def get_options(db: Connection, domain_id: str) -> Options:
     """Return a domain's options, without secrets."""
     statement = sa.select(TABLE).where(TABLE.c.domain_id == domain_id)
     options: Options = {}
@@ -137,7 +137,7 @@ async def store(db: Connection, vault: Vault, domain_id: str, options: Options) 
         for option, value in values.items():
             stored = value
             if (section, option) in SECRET:
-                sealed = vault.seal(f"{domain_id}/{section}/{option}", str(value))
+                sealed = vault.encrypt(f"{domain_id}/{section}/{option}", str(value))
                 stored = base64.b64encode(sealed).decode()
             await remove(db, domain_id, section, option)
             await rows.insert(

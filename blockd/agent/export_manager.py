@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from blockd.agent.exports_file import Served, read_served
+from blockd.agent.exports_file import ExportsFile, read_exports_file
 from blockd.agent.read_only import ReadOnly
 from blockd.agent.relay import Relay
 from blockd.agent.spool import Spool, SpooledDisk, resume, spool_root
@@ -40,7 +40,7 @@ NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 NAME_MAX = 64
 REOPEN_S = (0.5, 1.0, 2.0, 5.0)
 CHECK_S = 1.0  # Interval between checks for failed disks.
-LOOK_CHECKS = (
+CHECKS_PER_OWNERSHIP_QUERY = (
     # Checks between ownership queries. These disconnect idle clients; active ones are rejected
     # earlier.
     20
@@ -50,7 +50,7 @@ HOLD_S = 10.0  # Maximum time that writes are held for an operation across sever
 
 
 @dataclass(slots=True)
-class _Shared:
+class _SharedDisk:
     """A disk and the names of the exports that use it."""
 
     disk: Disk
@@ -65,7 +65,7 @@ class _Hold:
     timer: asyncio.TimerHandle
 
 
-class Host:
+class ExportManager:
     """All exports of one node.
 
     TLS clients connect to `address` and `port`; the port is 0 if TLS is not served.
@@ -83,7 +83,7 @@ class Host:
         if spools is None:
             raise Corrupt("NoBootId", "cannot read the kernel boot ID (is /proc mounted?)")
         self._spools = spools
-        served = read_served(path)  # The file contains only this node's exports.
+        served = read_exports_file(path)  # The file contains only this node's exports.
         self._calls = {call.name: call for call in served.exports}
         self._relay_calls = {call.name: call for call in served.relays}
         earlier = {call.volume_id: f"node {node}" for call in served.exports if not is_view(call)}
@@ -91,7 +91,7 @@ class Host:
         self._owners = served.owners or earlier
         self._relays: dict[str, Relay] = {}
         self._restoring: set[asyncio.Task[None]] = set()
-        self._disks: dict[tuple[str, str, int], _Shared] = {}
+        self._disks: dict[tuple[str, str, int], _SharedDisk] = {}
         self._holds: dict[frozenset[str], _Hold] = {}
         self._lock = asyncio.Lock()  # Serialises opening and closing of exports.
         self.address = "127.0.0.1"
@@ -110,7 +110,7 @@ class Host:
         check_name(call.name)
         async with self._lock:
             if not is_view(call):
-                await self._end_lost(call.volume_id)
+                await self._close_lost(call.volume_id)
             before = self._calls.get(call.name)
             if before is not None and not is_same(before, call):
                 raise Conflict(
@@ -133,7 +133,7 @@ class Host:
         try:
             return await self._serve(call, anew=True)
         except (RingstackError, OSError):
-            self._forget(call)
+            self._remove_record(call)
             raise
 
     async def close(self, name: str) -> None:
@@ -153,9 +153,9 @@ class Host:
         call = self._calls.get(name)
         if call is not None:
             await self._release_disk(call)
-            self._forget(call)
+            self._remove_record(call)
 
-    def _forget(self, call: OpenCall) -> None:
+    def _remove_record(self, call: OpenCall) -> None:
         """Remove an export's record, and its attachment if no other export uses it.
 
         Raises:
@@ -211,7 +211,7 @@ class Host:
         disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[disk_key] = _Shared(await self._disk(call, anew=anew))
+            shared = self._disks[disk_key] = _SharedDisk(await self._disk(call, anew=anew))
         shared.users.add(call.name)
         try:
             return await self._export(call, shared.disk)
@@ -262,7 +262,7 @@ class Host:
         spool, info = self._spool(volume_id), await self._volumes.describe(volume_id)
         if info.owner != self._owners.get(volume_id):
             if not anew:
-                raise elsewhere(info)
+                raise attached_elsewhere_error(info)
             if call.after and call.after != info.writer:
                 raise Unavailable("Late", f"volume {volume_id} has a newer attachment")
             spool.remove()  # Discard the previous attachment's spool and exports.
@@ -309,7 +309,7 @@ class Host:
                 if call.name not in self._calls or self._server.export(call.name) is not None:
                     return
                 try:
-                    await self._take_back(call)
+                    await self._restore_export(call)
                 except (RingstackError, OSError) as error:
                     log.warning("%s cannot be served yet: %s", call.name, error)
                 else:
@@ -317,19 +317,21 @@ class Host:
             await asyncio.sleep(REOPEN_S[min(attempt, len(REOPEN_S) - 1)])
             attempt += 1
 
-    async def _take_back(self, call: OpenCall) -> None:
+    async def _restore_export(self, call: OpenCall) -> None:
         """Serve an export again, or drop it if its attachment has ended."""
         try:
             await self._serve(call, anew=False)
         except (NotFound, Conflict) as error:
             log.warning("%s is no longer exported: %s", call.name, error.message)
-            self._forget(call)
+            self._remove_record(call)
 
     async def watch(self) -> None:
         """Periodically release attachments that have ended."""
         for number in count(1):
             await asyncio.sleep(CHECK_S)
-            if number % LOOK_CHECKS == 0 or any(map(has_ended, self._disks.values())):
+            if number % CHECKS_PER_OWNERSHIP_QUERY == 0 or any(
+                map(has_ended, self._disks.values())
+            ):
                 await self.drop_lost()
 
     async def drop_lost(self) -> None:
@@ -339,11 +341,11 @@ class Host:
         ]:
             try:
                 async with self._lock:
-                    await self._end_lost(volume_id)
+                    await self._close_lost(volume_id)
             except (RingstackError, OSError) as error:
                 log.info("could not check volume %s: %s", volume_id, error)
 
-    async def _end_lost(self, volume_id: str) -> None:
+    async def _close_lost(self, volume_id: str) -> None:
         """Close all exports of a lost attachment, or restart a failed local attachment.
 
         Raises:
@@ -357,7 +359,7 @@ class Host:
         try:
             info = await self._volumes.describe(volume_id)
             if info.owner != self._owners.get(volume_id):
-                lost = elsewhere(info)
+                lost = attached_elsewhere_error(info)
         except NotFound as error:
             lost = error
         if lost is None and not has_ended(shared):
@@ -448,7 +450,7 @@ class Host:
             export.release()
         return True
 
-    def _check_back(self, volume_ids: Sequence[str]) -> None:
+    def _check_restored(self, volume_ids: Sequence[str]) -> None:
         """Raise Unavailable until the volumes' exports are restored after a crash.
 
         Spooled writes reach a volume only when its export is restored.
@@ -459,7 +461,7 @@ class Host:
                 raise Unavailable("NotServedYet", f"export {call.name} has not been restored yet")
 
     def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
-        self._check_back(volume_ids)
+        self._check_restored(volume_ids)
         names = (
             name
             for volume_id in dict.fromkeys(volume_ids)
@@ -494,8 +496,8 @@ class Host:
         shared = self._disks.get((volume_id, "", 0))
         return set() if shared is None else shared.users
 
-    def _writers(self, volume_ids: Sequence[str]) -> list[_Shared]:
-        self._check_back(volume_ids)
+    def _writers(self, volume_ids: Sequence[str]) -> list[_SharedDisk]:
+        self._check_restored(volume_ids)
         candidates = (
             self._disks.get((volume_id, "", 0)) for volume_id in dict.fromkeys(volume_ids)
         )
@@ -522,7 +524,7 @@ class Host:
         calls = self._calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners
-        served = Served(
+        served = ExportsFile(
             [call for _, call in sorted(calls.items())],
             [relay_call for _, relay_call in sorted(relays.items())],
             owners,
@@ -541,14 +543,14 @@ def is_view(call: OpenCall) -> bool:
     return bool(call.snapshot_id or call.time_us)
 
 
-def elsewhere(info: VolumeInfo) -> Conflict:
+def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
     """Return the error for a volume that has since been attached elsewhere."""
     return Conflict(
         "AttachedElsewhere", f"the volume has since been attached by {info.owner or 'nobody'}"
     )
 
 
-def has_ended(shared: _Shared) -> bool:
+def has_ended(shared: _SharedDisk) -> bool:
     """Return True if the disk can no longer be written."""
     try:
         shared.disk.check()

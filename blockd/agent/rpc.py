@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from blockd.agent import wire
-from blockd.agent.export_manager import Host
+from blockd.agent.export_manager import ExportManager
 from blockd.contract import ExportInfo, ExportRow, Limits
 from core.env import Env
 from core.errors import Full, RingstackError, Unavailable
@@ -27,10 +27,10 @@ CONNECT_S = 5.0
 Verb = Callable[[Any], Awaitable[msgspec.Struct | None]]
 
 
-class Calls:
+class RpcServer:
     """RPC server for callers that have authenticated with the installation's key."""
 
-    def __init__(self, env: Env, key: bytes, host: Host) -> None:
+    def __init__(self, env: Env, key: bytes, host: ExportManager) -> None:
         self.frames = FrameServer(env, key, self.handle)
         self._tasks: set[asyncio.Task[None]] = set()
         self._host = host
@@ -48,11 +48,11 @@ class Calls:
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
         """Start a task that responds to one call."""
-        task = asyncio.get_running_loop().create_task(self._answer(connection, call))
+        task = asyncio.get_running_loop().create_task(self._dispatch(connection, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, connection: ServerConnection, call: Frame) -> None:
+    async def _dispatch(self, connection: ServerConnection, call: Frame) -> None:
         kind, verb = self._verbs.get(call.operation, (None, None))
         if verb is None:
             connection.reply(call, wire.BAD)
@@ -66,7 +66,7 @@ class Calls:
         try:
             reply = await verb(argument)
         except (RingstackError, OSError) as error:
-            failure = error if isinstance(error, RingstackError) else of_system(error)
+            failure = error if isinstance(error, RingstackError) else convert_os_error(error)
             head = msgspec.msgpack.encode(failure_of(failure))
             connection.reply(call, wire.FAILED, head)
             return
@@ -89,7 +89,7 @@ class Calls:
         return wire.ListReply(self._host.rows())
 
 
-def of_system(error: OSError) -> RingstackError:
+def convert_os_error(error: OSError) -> RingstackError:
     """Log an OSError and convert it to an error that can be sent to the caller."""
     log.error("a call failed: %s", error)
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
@@ -174,7 +174,7 @@ class DaemonExports:
             await self._call(wire.LIST, None), type=wire.ListReply
         ).exports
 
-    def _absent(self) -> Unavailable:
+    def _daemon_unavailable(self) -> Unavailable:
         if self._node:
             return Unavailable("NoNode", f"node {self._node} does not respond")
         return Unavailable("NoBlockDaemon", "the block daemon of this node cannot be reached")
@@ -184,7 +184,7 @@ class DaemonExports:
         try:
             async with asyncio.timeout(CALL_S):
                 if not self._link.up and not await self._link.wait_up(CONNECT_S):
-                    raise self._absent()
+                    raise self._daemon_unavailable()
                 frame = await self._link.ask(operation, 0, head)
         except TimeoutError:
             raise Unavailable("NoBlockDaemon", "the block daemon does not respond") from None

@@ -9,14 +9,14 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import truth as asked
-from blockd.api.paths import both
-from blockd.api.schemas import nothing
+from blockd.api.listing import parse_boolean as asked
+from blockd.api.paths import with_project_variants
+from blockd.api.schemas import ignored_body
 from blockd.db import snapshots, volume_types, volumes
-from blockd.fault import absent
+from blockd.fault import resource_not_found
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
-from blockd.times import instant
+from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, Route
@@ -26,9 +26,15 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = service_tables.service
-SHORT = nullable(text(0, 255))
+SHORT_TEXT = nullable(text(0, 255))
 TARGET = ObjectSchema(
-    {"host": SHORT, "cluster": SHORT, "binary": SHORT, "service": SHORT, "disabled_reason": SHORT}
+    {
+        "host": SHORT_TEXT,
+        "cluster": SHORT_TEXT,
+        "binary": SHORT_TEXT,
+        "service": SHORT_TEXT,
+        "disabled_reason": SHORT_TEXT,
+    }
 )
 RULE = "volume_extension:services"
 # The object store tracks capacity, so the pool reports its capacity as "unknown", as Cinder pools
@@ -66,18 +72,23 @@ class Services:
                 ("disable-log-reason", self.disable_with_reason),
             )
         ]
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{RULE}:index", self.list),
                 *changes,
                 Route("PUT", f"{top}/freeze", "volume:freeze_host", self.freeze, 200, TARGET),
                 Route("PUT", f"{top}/thaw", "volume:thaw_host", self.thaw, 200, TARGET),
                 Route(
-                    "PUT", f"{top}/failover_host", "volume:failover_host", self.fail, 202, TARGET
+                    "PUT",
+                    f"{top}/failover_host",
+                    "volume:failover_host",
+                    self.failover,
+                    202,
+                    TARGET,
                 ),
-                Route("PUT", f"{top}/failover", "volume:failover_host", self.fail, 202, TARGET),
-                Route("PUT", f"{top}/get-log", update, self.log_levels, 200, nothing),
-                Route("PUT", f"{top}/set-log", update, self.set_log, 202, nothing),
+                Route("PUT", f"{top}/failover", "volume:failover_host", self.failover, 202, TARGET),
+                Route("PUT", f"{top}/get-log", update, self.log_levels, 200, ignored_body),
+                Route("PUT", f"{top}/set-log", update, self.set_log, 202, ignored_body),
             ]
         )
 
@@ -111,7 +122,7 @@ class Services:
             "zone": ZONE,
             "status": "disabled" if service_row.get("disabled") else "enabled",
             "state": "up",
-            "updated_at": instant(self._service.now_us()),
+            "updated_at": format_time(self._service.now_us()),
             "disabled_reason": service_row.get("reason"),
         }
         if binary == "cinder-volume":
@@ -124,7 +135,7 @@ class Services:
             body["backend_state"] = "up"
         return body
 
-    def _named(self, call: ApiRequest) -> tuple[str, str]:
+    def _parse_host_and_binary(self, call: ApiRequest) -> tuple[str, str]:
         """Return the host and binary from the request body.
 
         Raises:
@@ -137,7 +148,7 @@ class Services:
         if not binary:
             raise bad_request("Missing required element 'binary' in request body.")
         if (binary, host) not in binaries(self._service):
-            raise absent("Service", f"{binary[:80]} on host {host[:80]}")
+            raise resource_not_found("Service", f"{binary[:80]} on host {host[:80]}")
         return host, binary
 
     async def _set(self, host: str, binary: str, **changes: Any) -> None:
@@ -156,11 +167,11 @@ class Services:
             await rows.delete(db, TABLE, TABLE.c.host == host, TABLE.c.binary == binary)
             await rows.insert(db, TABLE, row)
 
-    async def _switch(
+    async def _set_disabled(
         self, call: ApiRequest, *, disabled: bool, reason: str | None
     ) -> dict[str, Any]:
         call.allow()
-        host, binary = self._named(call)
+        host, binary = self._parse_host_and_binary(call)
         await self._set(host, binary, disabled=disabled, reason=reason)
         body = {
             "host": host,
@@ -175,18 +186,18 @@ class Services:
 
     async def enable(self, call: ApiRequest) -> dict[str, Any]:
         """Enable a service."""
-        return await self._switch(call, disabled=False, reason=None)
+        return await self._set_disabled(call, disabled=False, reason=None)
 
     async def disable(self, call: ApiRequest) -> dict[str, Any]:
         """Disable a service."""
-        return await self._switch(call, disabled=True, reason=None)
+        return await self._set_disabled(call, disabled=True, reason=None)
 
     async def disable_with_reason(self, call: ApiRequest) -> dict[str, Any]:
         """Disable a service and record the reason."""
         reason = (call.body.get("disabled_reason") or "").strip()
         if not reason:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
-        return await self._switch(call, disabled=True, reason=reason)
+        return await self._set_disabled(call, disabled=True, reason=reason)
 
     async def _freeze(self, call: ApiRequest, *, frozen: bool) -> ApiResponse:
         call.allow()
@@ -205,7 +216,7 @@ class Services:
         """Thaw the host, so that it accepts new volumes again."""
         return await self._freeze(call, frozen=False)
 
-    async def fail(self, call: ApiRequest) -> None:
+    async def failover(self, call: ApiRequest) -> None:
         """Reject a failover with 501, because every replica is already active."""
         call.allow()
         raise Fault(501, "Volumes are replicated by the object store; there is no failover.")
@@ -230,7 +241,7 @@ class Hosts:
 
     def routes(self) -> list[Route]:
         rule = "volume_extension:hosts"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/os-hosts", rule, self.list),
                 Route("GET", "/os-hosts/{host_name}", rule, self.show),
@@ -240,7 +251,7 @@ class Hosts:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the hosts."""
         call.allow()
-        now = instant(self._service.now_us())
+        now = format_time(self._service.now_us())
         return {
             "hosts": [
                 {
@@ -260,7 +271,7 @@ class Hosts:
         call.allow()
         host = call.variables["host_name"]
         if host not in {name for _, name in binaries(self._service)}:
-            raise absent("Host", host[:80])
+            raise resource_not_found("Host", host[:80])
         totals: dict[str, list[int]] = {}
         async with self._database.read() as db:
             for at, table in ((0, volumes.TABLE), (2, snapshots.TABLE)):
@@ -300,7 +311,7 @@ class Pools:
     def routes(self) -> list[Route]:
         pools = "scheduler_extension:scheduler_stats:get_pools"
         clusters = "clusters"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", "/scheduler-stats/get_pools", pools, self.pools),
                 Route(
@@ -321,7 +332,7 @@ class Pools:
                     "workers:cleanup",
                     self.cleanup,
                     202,
-                    nothing,
+                    ignored_body,
                     since=(3, 24),
                 ),
             ]
@@ -346,7 +357,7 @@ class Pools:
                 "multiattach": True,
                 "thin_provisioning_support": True,
                 "thick_provisioning_support": False,
-                "timestamp": instant(self._service.now_us()),
+                "timestamp": format_time(self._service.now_us()),
             }
         return {"pools": [body]}
 
@@ -355,7 +366,7 @@ class Pools:
         call.allow()
         host = call.variables["host_name"]
         if host not in {self._service.host, self._service.pool}:
-            raise absent("Service", f"cinder-volume on host {host[:80]}")
+            raise resource_not_found("Service", f"cinder-volume on host {host[:80]}")
         return {
             "namespace": f"OS::Storage::Capabilities::{self._service.host}",
             "vendor_name": volume_types.VENDOR,
@@ -386,7 +397,7 @@ class Pools:
     async def cluster(self, call: ApiRequest) -> None:
         """Reject the request with 404, because the service has no clusters."""
         call.allow()
-        raise absent("Cluster", call.variables["name"][:80])
+        raise resource_not_found("Cluster", call.variables["name"][:80])
 
     async def cleanup(self, call: ApiRequest) -> dict[str, Any]:
         """Do nothing, because the jobs of a dead process are taken over automatically."""

@@ -28,8 +28,7 @@ from computed.agent import disk_resize, libvirt_loader
 from computed.agent.config_drive import write_config_drive
 from computed.agent.domain_xml import (
     UEFI,
-    Surroundings,
-    as_now,
+    HostSettings,
     config_drive_path,
     console_socket,
     device_xml,
@@ -39,9 +38,10 @@ from computed.agent.domain_xml import (
     interface_element,
     serial_log,
     serial_socket,
+    serialize_xml,
     target_of,
-    text_of,
     variables_path,
+    with_current_paths,
     with_disk,
 )
 from computed.agent.libvirtd import old_logs
@@ -68,25 +68,25 @@ T = TypeVar("T")
 
 THREADS = 4
 # Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
-LASTING = 8
+SLOW_CALL_THREADS = 8
 AGENT_S = 8  # Timeout for a response from the guest agent.
 LOG_BYTES = 1 << 20
 UNPLUG_S = 8.0
-UNPLUG_LOOK_S = 0.1
+UNPLUG_POLL_S = 0.1
 
 
 class LibvirtHypervisor:
     """The libvirt driver for the guests of one host. It connects on first use."""
 
-    def __init__(self, env: Env, uri: str, around: Surroundings, capacity: Capacity) -> None:
+    def __init__(self, env: Env, uri: str, around: HostSettings, capacity: Capacity) -> None:
         self._env = env
         self._uri = uri
-        self._around = around
+        self._host_settings = around
         self._capacity = capacity
         self._threads = ThreadPoolExecutor(THREADS, "libvirt")
-        self._lasting = ThreadPoolExecutor(LASTING, "lasting")
-        self._looking = ThreadPoolExecutor(1, "look")
-        self._measuring = ThreadPoolExecutor(1, "measure")
+        self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
+        self._observe_pool = ThreadPoolExecutor(1, "look")
+        self._statistics_pool = ThreadPoolExecutor(1, "measure")
         self._libvirt: ModuleType = libvirt_loader.load()
         self._libvirt.registerErrorHandler(
             lambda _context, _error: None, None
@@ -104,11 +104,11 @@ class LibvirtHypervisor:
             try:
                 return work()
             except self._libvirt.libvirtError as error:
-                raise self._translated(error) from None
+                raise self._translate_error(error) from None
 
         return await asyncio.get_running_loop().run_in_executor(threads or self._threads, guarded)
 
-    def _translated(self, error: Any) -> RingstackError:
+    def _translate_error(self, error: Any) -> RingstackError:
         code, message = error.get_error_code(), str(error.get_error_message())
         libvirt = self._libvirt
         if code == libvirt.VIR_ERR_NO_DOMAIN:
@@ -127,7 +127,12 @@ class LibvirtHypervisor:
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
-        for threads in (self._threads, self._lasting, self._looking, self._measuring):
+        for threads in (
+            self._threads,
+            self._slow_call_pool,
+            self._observe_pool,
+            self._statistics_pool,
+        ):
             threads.shutdown(wait=True)
         if self._connection is not None:
             with contextlib.suppress(self._libvirt.libvirtError):
@@ -137,7 +142,7 @@ class LibvirtHypervisor:
 
     async def capacity(self) -> Capacity:
         """Return the host's capacity, including the hypervisor version."""
-        version = await self._run(lambda: self._open().getVersion(), self._looking)
+        version = await self._run(lambda: self._open().getVersion(), self._observe_pool)
         return Capacity(
             **{
                 **{name: getattr(self._capacity, name) for name in Capacity.__struct_fields__},
@@ -161,7 +166,7 @@ class LibvirtHypervisor:
                     observed[guest.server_id] = guest
             return observed
 
-        return await self._run(observe_domains, self._looking)
+        return await self._run(observe_domains, self._observe_pool)
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
         """Return the libvirt statistics of all guests, keyed by server ID."""
@@ -180,7 +185,7 @@ class LibvirtHypervisor:
             records = self._open().getAllDomainStats(stat_groups, nobody_waits)
             return {domain.UUIDString(): stats for domain, stats in records}
 
-        return await self._run(measure, self._measuring)
+        return await self._run(measure, self._statistics_pool)
 
     def _observed(self, domain: Any) -> Observed:
         server_id = domain.UUIDString()
@@ -222,16 +227,16 @@ class LibvirtHypervisor:
 
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition and config drive."""
-        directory = self._around.directory
+        directory = self._host_settings.directory
         if domain.config_drive:
             path = config_drive_path(directory, domain.server_id)
             copies = domain.config_drive_copies.items()
             files = domain.config_drive | {copy: domain.config_drive[name] for copy, name in copies}
             await self._run(lambda: write_config_drive(Path(path), files))
-        xml = domain_xml(domain, self._around)
+        xml = domain_xml(domain, self._host_settings)
 
         def work() -> None:
-            if domain.firmware == UEFI and not Path(self._around.uefi.code).exists():
+            if domain.firmware == UEFI and not Path(self._host_settings.uefi.code).exists():
                 text = (
                     "this host has no UEFI firmware for guests: run `make setup` to install "
                     "it (Debian's ovmf)"
@@ -260,7 +265,7 @@ class LibvirtHypervisor:
             if self._power(domain) == RUNNING:
                 domain.shutdown()
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off and discard any saved memory."""
@@ -305,7 +310,7 @@ class LibvirtHypervisor:
                 saved_xml = domain.managedSaveGetXMLDesc(
                     self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
                 )
-                now = as_now(saved_xml, disks, self._files(server_id))
+                now = with_current_paths(saved_xml, disks, self._files(server_id))
                 if now is not None:
                     domain.managedSaveDefineXML(now)
                 domain.create()
@@ -320,7 +325,7 @@ class LibvirtHypervisor:
             if domain.isActive():
                 domain.managedSave()
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def destroy(self, server_id: str) -> None:
         """Power the guest off, undefine it and delete its files."""
@@ -333,7 +338,7 @@ class LibvirtHypervisor:
     def _files(self, server_id: str) -> list[str]:
         """Return the paths of a guest's files on the host, with the serial log first."""
         places = serial_log, config_drive_path, serial_socket, console_socket, variables_path
-        return [path_of(self._around.directory, server_id) for path_of in places]
+        return [path_of(self._host_settings.directory, server_id) for path_of in places]
 
     def _destroy(self, server_id: str) -> None:
         libvirt, domain = self._libvirt, self._domain(server_id)
@@ -379,8 +384,8 @@ class LibvirtHypervisor:
 
         if await self._run(request_detach):
             return
-        for _ in range(int(UNPLUG_S / UNPLUG_LOOK_S)):
-            await asyncio.sleep(UNPLUG_LOOK_S)
+        for _ in range(int(UNPLUG_S / UNPLUG_POLL_S)):
+            await asyncio.sleep(UNPLUG_POLL_S)
             if await self._run(gone):
                 return
         raise Unavailable("StillPlugged", "the guest has not released the device yet")
@@ -397,7 +402,7 @@ class LibvirtHypervisor:
         The whole domain is redefined, because a boot disk cannot be added to a definition
         individually.
         """
-        plain = text_of(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
+        plain = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
         def work() -> None:
@@ -425,14 +430,14 @@ class LibvirtHypervisor:
         def work() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
-                disk_resize.tell(
+                disk_resize.notify_guest(
                     lambda command: libvirt_loader.monitor_command(domain, command), disk
                 )
 
         await self._run(work)
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        xml = text_of(interface_element(interface))
+        xml = serialize_xml(interface_element(interface))
         await self._attach(server_id, "interface", interface.port_id, xml)
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
@@ -442,7 +447,7 @@ class LibvirtHypervisor:
 
     async def console_log(self, server_id: str) -> bytes:
         """Return the last `LOG_BYTES` bytes of the guest's serial console log."""
-        path = serial_log(self._around.directory, server_id)
+        path = serial_log(self._host_settings.directory, server_id)
 
         def read() -> bytes:
             self._domain(server_id)
@@ -453,12 +458,12 @@ class LibvirtHypervisor:
     async def console(self, server_id: str, kind: str) -> socket.socket:
         """Connect to the guest's VNC server or serial console."""
         path = (serial_socket if kind == SERIAL else console_socket)(
-            self._around.directory, server_id
+            self._host_settings.directory, server_id
         )
 
         def work() -> socket.socket:
             self._domain(server_id)
-            return connected(path)
+            return connect_console(path)
 
         return await self._run(work)
 
@@ -483,7 +488,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(AGENT_S)
             domain.setUserPassword(user, password, 0)
 
-        await self._run(work, self._lasting)
+        await self._run(work, self._slow_call_pool)
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's file systems and return their number."""
@@ -493,7 +498,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(FREEZE_TIMEOUT_S)
             return int(domain.fsFreeze())
 
-        return await self._run(work, self._lasting)
+        return await self._run(work, self._slow_call_pool)
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's file systems and return how many were frozen."""
@@ -505,7 +510,7 @@ class LibvirtHypervisor:
             domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
             return int(domain.fsThaw())
 
-        return await self._run(work, self._lasting)
+        return await self._run(work, self._slow_call_pool)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
@@ -520,10 +525,12 @@ class LibvirtHypervisor:
             return {
                 "state": power if power in {RUNNING, PAUSED, CRASHED} else "shutdown",
                 "driver": "libvirt",
-                "hypervisor": self._around.kind,
+                "hypervisor": self._host_settings.kind,
                 "hypervisor_os": "linux",
                 "uptime": self._uptime_s(server_id) if active else 0,
-                "config_drive": Path(config_drive_path(self._around.directory, server_id)).exists(),
+                "config_drive": Path(
+                    config_drive_path(self._host_settings.directory, server_id)
+                ).exists(),
                 "num_cpus": count,
                 "num_nics": len(devices.interfaces),
                 "num_disks": len(devices.disks),
@@ -552,7 +559,7 @@ class LibvirtHypervisor:
         return (self._env.wall_us() - started_us) // 1_000_000
 
 
-def connected(path: str) -> socket.socket:
+def connect_console(path: str) -> socket.socket:
     """Connect to a guest's console socket without waiting.
 
     Raises:

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from computed.contract import DesiredHostState, HostReport, Remembered
+from computed.contract import DesiredHostState, FirmwareVariables, HostReport
 from computed.db import hosts, servers
 from computed.guest import metadata
-from computed.guest.metadata import Facts
+from computed.guest.metadata import MetadataInputs
 from computed.hostsync import desired_state, observed_state
 from computed.jobs import devices
 from computed.scheduler import select_host
@@ -29,9 +29,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 WAIT_S_MAX = 60.0
-LOOK_EVERY_S = 2.0
+POLL_EVERY_S = 2.0
 HOST_CHARS = 255
-METADATA_DEEP = 8
+METADATA_DEPTH_MAX = 8
 PASSWORD_BYTES_MAX = 1020
 FIRMWARE_BYTES_MAX = 1 << 20  # Fits a 0.5 MiB file encoded as JSON.
 
@@ -42,14 +42,14 @@ class HostCalls:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
-        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # Keyed by host name.
+        self._report_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)  # Keyed by host name.
 
     def routes(self) -> list[Route]:
         """Return the routes, with one metadata route for each supported path depth."""
         host, guests = "ringstack:compute:host", "ringstack:compute:metadata"
         route_list = [
-            Route("GET", "/host/{host}", host, self.wanted),
-            Route("POST", "/host/{host}", host, self.reported, 204),
+            Route("GET", "/host/{host}", host, self.poll_desired_state),
+            Route("POST", "/host/{host}", host, self.receive_report, 204),
             Route("GET", "/host/{host}/firmware/{server_id}", host, self.firmware),
             Route(
                 "PUT",
@@ -59,10 +59,10 @@ class HostCalls:
                 204,
                 body_bytes_max=FIRMWARE_BYTES_MAX,
             ),
-            Route("GET", "/why/{server_id}", "ringstack:compute:console", self.why),
+            Route("GET", "/why/{server_id}", "ringstack:compute:console", self.explain_scheduling),
         ]
         path = "/metadata/{port_id}"
-        for depth in range(METADATA_DEEP):
+        for depth in range(METADATA_DEPTH_MAX):
             route_list.append(Route("GET", path, guests, self.metadata))
             path += f"/{{s{depth}}}"
         credential_route = "/metadata/{port_id}/openstack/{version}/password"
@@ -70,7 +70,7 @@ class HostCalls:
         route_list.append(Route("POST", credential_route, guests, self.set_password, 200))
         return route_list
 
-    async def wanted(self, call: ApiRequest) -> ApiResponse:
+    async def poll_desired_state(self, call: ApiRequest) -> ApiResponse:
         """Long-poll for the desired state of all servers on a host.
 
         Return when its version differs from the `known_version` query parameter, or after `wait_s`
@@ -79,19 +79,19 @@ class HostCalls:
         host = _host(call)
         known_version = call.query.get("seen") or ""
         left_s = _seconds(call.query.get("wait_s"))
-        feed = self._service.wanted.of(host)
+        feed = self._service.desired_state_changed.of(host)
         while True:
             mark = feed.mark
-            host_state = await desired_state.tell(self._service, host)
+            host_state = await desired_state.prepare_to_send(self._service, host)
             if host_state.version != known_version or left_s <= 0:
                 return _json(host_state)
             # Poll as well, because a change by another process that shares the database does not
             # wake this one.
-            step_s = left_s if self._database.sqlite else min(LOOK_EVERY_S, left_s)
+            step_s = left_s if self._database.sqlite else min(POLL_EVERY_S, left_s)
             await feed.wait(step_s, mark)
             left_s -= step_s
 
-    async def reported(self, call: ApiRequest) -> None:
+    async def receive_report(self, call: ApiRequest) -> None:
         """Record the observed state that a host reports."""
         host = _host(call)
         try:
@@ -100,7 +100,7 @@ class HostCalls:
             raise bad_request(f"The report is malformed: {error}") from None
         if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
             raise bad_request("That is no host.")
-        async with self._hearing[
+        async with self._report_locks[
             host
         ]:  # Serialize reports per host, or an older report could overwrite a newer one.
             async with self._database.read() as db:
@@ -113,13 +113,13 @@ class HostCalls:
         """Return a server's stored UEFI variables to the host that now runs it."""
         async with self._database.read() as db:
             row = await rows.by_id(db, servers.FIRMWARE, await _server_id_on_caller_host(db, call))
-        return _json(Remembered(row["variables"] if row else b""))
+        return _json(FirmwareVariables(row["variables"] if row else b""))
 
     async def save_firmware(self, call: ApiRequest) -> None:
         """Store a server's UEFI variables, as sent by its current host."""
         _host(call)  # Reject unauthorized callers before parsing the body.
         try:
-            uefi_state = msgspec.json.decode(call.raw, type=Remembered)
+            uefi_state = msgspec.json.decode(call.raw, type=FirmwareVariables)
         except msgspec.MsgspecError as error:
             raise bad_request(f"The request body is malformed: {error}") from None
         async with self._database.write() as db:
@@ -133,32 +133,36 @@ class HostCalls:
         """Return the metadata document for the guest attached to a port."""
         call.allow()
         async with self._database.read() as db:
-            row = await self._behind(db, call)
-            disks = await servers.disks_of(db, row["id"])
-            nics = await servers.nics_of(db, row["id"])
-            addresses = await devices.addresses_of(db, self._service, nics)
+            row = await self._get_server_by_port(db, call)
+            disks = await servers.get_disks(db, row["id"])
+            nics = await servers.get_nics(db, row["id"])
+            addresses = await devices.get_addresses(db, self._service, nics)
             # Clients can change the groups of a port through the Networking API.
             groups = await self._service.networks.groups_of(
                 db, self._service.context(), list(addresses)
             )
         row["security_groups"] = sorted(set[str]().union(*groups.values()))
         segments = [
-            call.variables[f"s{at}"] for at in range(METADATA_DEEP) if f"s{at}" in call.variables
+            call.variables[f"s{at}"]
+            for at in range(METADATA_DEPTH_MAX)
+            if f"s{at}" in call.variables
         ]
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
-        document = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
+        document = metadata.render_path(
+            "/".join(segments), MetadataInputs(row, disks, nics, addresses), seed
+        )
         if document is None:
             raise Fault(404, "No metadata exists at this path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
         return ApiResponse(document, headers=(("Content-Type", kind),))
 
-    async def why(self, call: ApiRequest) -> dict[str, Any]:
+    async def explain_scheduling(self, call: ApiRequest) -> dict[str, Any]:
         """Explain why a server was scheduled to its host, or why no host was found."""
         call.allow()
         async with self._database.read() as db:
             server = await servers.get(db, call.variables["server_id"])
-            row = await select_host.why(db, server["id"])
-            host_count = len(await hosts.everyone(db))
+            row = await select_host.get_result(db, server["id"])
+            host_count = len(await hosts.list_all(db))
         reasons = [] if row is None else row["reasons"]
         return {
             "server_id": server["id"],
@@ -170,7 +174,7 @@ class HostCalls:
             "host_count": host_count,
         }
 
-    async def _behind(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get_server_by_port(self, db: Connection, call: ApiRequest) -> Row:
         """Return the server attached to the port in the path, or raise Fault 404."""
         where = tables.nic.c.port_id == call.variables["port_id"]
         nic = await rows.fetch_one(db, tables.nic.select().where(where))
@@ -185,7 +189,7 @@ class HostCalls:
         """
         call.allow()
         async with self._database.read() as db:
-            row = await self._behind(db, call)
+            row = await self._get_server_by_port(db, call)
         kind = ("Content-Type", "text/plain")
         return ApiResponse((row["password"] or "").encode(), headers=(kind,))
 
@@ -198,7 +202,7 @@ class HostCalls:
         if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
             raise bad_request(f"The password must be 1 to {PASSWORD_BYTES_MAX} bytes long.")
         async with self._database.write() as db:
-            row = await self._behind(db, call)
+            row = await self._get_server_by_port(db, call)
             if row["password"]:
                 raise conflict("The password is already set.")
             text = call.raw.decode("utf-8", "replace")
@@ -234,7 +238,7 @@ def _seconds(text: str | None) -> float:
         raise bad_request("wait_s must be a number of seconds.") from None
 
 
-def _json(payload: DesiredHostState | Remembered) -> ApiResponse:
+def _json(payload: DesiredHostState | FirmwareVariables) -> ApiResponse:
     return ApiResponse(
         msgspec.json.encode(payload), headers=(("Content-Type", "application/json"),)
     )

@@ -8,8 +8,8 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
-from computed.api.paths import both, links
-from computed.api.proxies import API, UNTIL, ProxyClient, checked
+from computed.api.paths import links, with_project_variants
+from computed.api.proxies import API, UNTIL, ProxyClient, body_or_fault
 from computed.api.schemas import metadata, single_key_body
 from computed.service import Service
 from core.api.call import ApiRequest
@@ -43,7 +43,7 @@ class ImageProxy:
             f"{single}/metadata/{{key}}",
             f"{API}image-metadata",
         )
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, rule, self.list),
                 Route("GET", f"{top}/detail", rule, self.detail),
@@ -51,7 +51,7 @@ class ImageProxy:
                 Route("DELETE", single, rule, self.delete, 204),
             ],
             until=UNTIL,
-        ) + both(
+        ) + with_project_variants(
             [
                 Route("GET", many, rule, self.metadata),
                 Route("POST", many, notes, self.add, 200, single_key_body("metadata", metadata)),
@@ -134,14 +134,14 @@ class ImageProxy:
         for image in await self._images(call):
             full = self._render(call, image)
             rendered.append({name: full[name] for name in ("id", "name", "links")})
-        return {"images": rendered} | self._more(call, rendered)
+        return {"images": rendered} | self._next_link(call, rendered)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List images with all fields."""
         rendered = [self._render(call, image) for image in await self._images(call)]
-        return {"images": rendered} | self._more(call, rendered)
+        return {"images": rendered} | self._next_link(call, rendered)
 
-    def _more(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
+    def _next_link(self, call: ApiRequest, rendered: Any) -> dict[str, Any]:
         limit = listing.integer_param(call, "limit")
         page = listing.Page(rendered, bool(limit) and len(rendered) == limit)
         return listing.next_link(call, "images_links", page)
@@ -173,7 +173,7 @@ class ImageProxy:
             status, response_body = await self._service.apps.ask(
                 call, "PATCH", path, changes, content_type=PATCH
             )
-            checked(status, response_body, "Image")
+            body_or_fault(status, response_body, "Image")
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Merge items into the image's metadata."""

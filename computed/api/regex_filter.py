@@ -18,8 +18,8 @@ from core.api.fault import bad_request
 PATTERN_CHARS = 255
 # Maximum number of distinct classes, since each is tested against every new character.
 CLASSES_MAX = 16
-Fits = Callable[[str], bool]
-CLASSES: dict[str, Fits] = {
+CharPredicate = Callable[[str], bool]
+CLASSES: dict[str, CharPredicate] = {
     "d": lambda char: char.isdecimal(),
     "w": lambda char: char.isalnum() or char == "_",
     "s": lambda char: char.isspace(),
@@ -27,10 +27,10 @@ CLASSES: dict[str, Fits] = {
 
 
 class _Atom(NamedTuple):
-    """A pattern element that matches one character: a literal, or a class (`fits`)."""
+    """A pattern element that matches one character: a literal, or a class (`predicate`)."""
 
-    written: str
-    fits: Fits | None
+    literal: str
+    predicate: CharPredicate | None
     quantifier: str
 
 
@@ -50,8 +50,8 @@ class Pattern:
         # Mask of the literal atoms that each character matches.
         self._chars: dict[str, int] = {}
         # Cache of masks per character, including class atoms.
-        self._known: dict[str, int] = {}
-        classes: dict[str, tuple[Fits, int]] = {}
+        self._atoms_by_char: dict[str, int] = {}
+        classes: dict[str, tuple[CharPredicate, int]] = {}
         for at, (written, predicate, quantifier) in enumerate(atoms):
             bit = 1 << at
             self._optional |= bit * (quantifier in {"*", "?"})
@@ -66,28 +66,28 @@ class Pattern:
 
     def search(self, text: str) -> bool:
         """Return True if the pattern matches anywhere in `text` that its anchors allow."""
-        begin = live = self._reach(1)
+        begin = live = self._epsilon_closure(1)
         if self._from_start:
             begin = 0
-        end, mask_cache, repeated = self._end, self._known, self._repeated
+        end, mask_cache, repeated = self._end, self._atoms_by_char, self._repeated
         for char in text:
             if live & end and not self._to_end:
                 return True
             fitting = mask_cache.get(char)
             if fitting is None:
-                fitting = mask_cache[char] = self._fitting(char)
+                fitting = mask_cache[char] = self._matching_atoms(char)
             matched = live & fitting
-            live = self._reach(matched << 1 | matched & repeated) | begin
+            live = self._epsilon_closure(matched << 1 | matched & repeated) | begin
         return bool(live & end)
 
-    def _fitting(self, char: str) -> int:
+    def _matching_atoms(self, char: str) -> int:
         matched_atoms = self._chars.get(char, 0)
         for predicate, mask in self._classes:
             if predicate(char):
                 matched_atoms |= mask
         return matched_atoms
 
-    def _reach(self, states: int) -> int:
+    def _epsilon_closure(self, states: int) -> int:
         """Return the epsilon closure of `states`.
 
         The carry of an addition propagates each state through the optional atoms that follow it.
@@ -109,7 +109,7 @@ def _parse(text: str) -> list[_Atom]:
     return atoms
 
 
-def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
+def _parse_atom(text: str, at: int) -> tuple[CharPredicate | None, int]:
     """Return the predicate of the atom at `at` and the offset of the next atom.
 
     The predicate is None for a literal, which is the last character read.
@@ -128,7 +128,7 @@ def _parse_atom(text: str, at: int) -> tuple[Fits | None, int]:
     return None, at + 1
 
 
-def _class(text: str, at: int) -> tuple[Fits, int]:
+def _class(text: str, at: int) -> tuple[CharPredicate, int]:
     end = text.find("]", at + 1)
     if end < 0:
         raise bad_request("The pattern has an unterminated character class.")

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project
 from computed.api import listing
-from computed.api.paths import both
+from computed.api.paths import with_project_variants
 from computed.api.schemas import integer, single_key_body
 from computed.fault import error_message
 from computed.service import Service
@@ -98,7 +98,7 @@ class VolumeProxy:
     def routes(self) -> list[Route]:
         top, pins = "/os-volumes", "/os-snapshots"
         snapshots = f"{API}:snapshots"
-        return both(
+        return with_project_variants(
             [
                 Route("GET", top, f"{API}:list", self.volumes),
                 Route("GET", f"{top}/detail", f"{API}:detail", self.volumes),
@@ -109,7 +109,9 @@ class VolumeProxy:
                 Route("GET", f"{pins}/detail", f"{snapshots}:detail", self.snapshots),
                 Route("POST", pins, f"{snapshots}:create", self.create_snapshot, 200, SNAPSHOT),
                 Route("GET", f"{pins}/{{name}}", f"{snapshots}:show", self.snapshot),
-                Route("DELETE", f"{pins}/{{name}}", f"{snapshots}:delete", self.drop, 202),
+                Route(
+                    "DELETE", f"{pins}/{{name}}", f"{snapshots}:delete", self.delete_snapshot, 202
+                ),
             ],
             until=UNTIL,
         )
@@ -190,6 +192,6 @@ class VolumeProxy:
         response_body = await self._forward(call, "POST", "/snapshots", {"snapshot": body})
         return {"snapshot": render_snapshot(response_body["snapshot"])}
 
-    async def drop(self, call: ApiRequest) -> None:
+    async def delete_snapshot(self, call: ApiRequest) -> None:
         """Delete a snapshot."""
         await self._forward(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")

@@ -30,9 +30,9 @@ RAM_RATIO = 1.0
 RESERVED_MB = 512
 
 
-def alive(service: Service, row: Row) -> bool:
+def is_alive(service: Service, row: Row) -> bool:
     """Return True if a host has a recent heartbeat and no operator has forced it down."""
-    return not row["forced_down"] and heartbeat_age_us(service, row["seen_us"]) < DOWN_AFTER_US
+    return not row["forced_down"] and heartbeat_age_us(service, row["heartbeat_us"]) < DOWN_AFTER_US
 
 
 def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
@@ -53,14 +53,14 @@ async def get(db: Connection, name: str) -> Row:
     return row
 
 
-async def everyone(db: Connection) -> list[Row]:
+async def list_all(db: Connection) -> list[Row]:
     """Return all hosts in registration order."""
     return await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.number))
 
 
-async def signs(db: Connection) -> list[Row]:
+async def list_liveness(db: Connection) -> list[Row]:
     """Return only the liveness columns of all hosts, skipping the large `capacity`."""
-    columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.seen_us, TABLE.c.disabled
+    columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.heartbeat_us, TABLE.c.disabled
     return await rows.fetch_all(db, sa.select(*columns))
 
 
@@ -94,7 +94,7 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
     row = await get_by_name(db, name)
     reported = msgspec.to_builtins(capacity)
     reported["traits"] = list(reported["traits"])
-    changes = {"seen_us": now_us, "capacity": reported}
+    changes = {"heartbeat_us": now_us, "capacity": reported}
     if row is None:
         row = {
             "id": service.new_id(),
@@ -107,19 +107,19 @@ async def record_heartbeat(db: Connection, service: Service, name: str, capacity
             "created_us": now_us,
             "updated_us": now_us,
             "version": "",
-            "strangers": [],
+            "unknown_guests": [],
             **changes,
         }
         await rows.insert(db, TABLE, row)
-        await _provide(db, service, row, capacity)
+        await _upsert_provider(db, service, row, capacity)
         return row
     await rows.update(db, TABLE, row["id"], changes)
     if row["capacity"] != reported:
-        await _provide(db, service, row, capacity)
+        await _upsert_provider(db, service, row, capacity)
     return {**row, **changes}
 
 
-async def _provide(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
+async def _upsert_provider(db: Connection, service: Service, row: Row, capacity: Capacity) -> None:
     """Create or update a host's resource provider and inventories.
 
     Allocation ratios and reserved amounts set by an operator are preserved.
@@ -192,7 +192,7 @@ async def zones(db: Connection) -> dict[str, list[Row]]:
     """Return the hosts grouped by availability zone."""
     by_zone: dict[str, list[Row]] = {}
     aggregate_rows = await aggregates(db)
-    for row in await everyone(db):
+    for row in await list_all(db):
         by_zone.setdefault(zone_of(aggregate_rows, row["name"]), []).append(row)
     return by_zone
 
@@ -225,21 +225,23 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
             host_id,
             name,
             _zone_in(by_host.get(name, ())),
-            not forced_down and outages.heartbeat_age_us(seen_us, now_us) < DOWN_AFTER_US,
+            not forced_down and outages.heartbeat_age_us(heartbeat_us, now_us) < DOWN_AFTER_US,
             not disabled,
             {
-                filters.VCPU: Inventory(*sizes[:5]) if sizes[0] is not None else filters.NOTHING,
+                filters.VCPU: Inventory(*sizes[:5])
+                if sizes[0] is not None
+                else filters.EMPTY_INVENTORY,
                 filters.MEMORY_MB: Inventory(*sizes[5:])
                 if sizes[5] is not None
-                else filters.NOTHING,
+                else filters.EMPTY_INVENTORY,
             },
             frozenset(traits[host_id]) if host_id in traits else none,
             tuple(by_host.get(name, ())),
             kinds.get(host_id, ""),
             disabled_reason or "",
         )
-        for host_id, name, forced_down, seen_us, disabled, disabled_reason, *sizes in (
-            await db.execute(SIGHT)
+        for host_id, name, forced_down, heartbeat_us, disabled, disabled_reason, *sizes in (
+            await db.execute(HOST_VIEW_QUERY)
         ).all()
     ]
 
@@ -261,12 +263,12 @@ def _host_view_query() -> sa.Select[Any]:
         joined = joined.outerjoin(inventory_alias, same)
         columns = ("total", "used", "reserved", "allocation_ratio", "max_unit")
         sizes += [inventory_alias.c[column] for column in columns]
-    of_host = ("id", "name", "forced_down", "seen_us", "disabled", "disabled_reason")
+    of_host = ("id", "name", "forced_down", "heartbeat_us", "disabled", "disabled_reason")
     chosen = sa.select(*(TABLE.c[column] for column in of_host), *sizes)
     return chosen.select_from(joined).order_by(TABLE.c.number)
 
 
-SIGHT = _host_view_query()
+HOST_VIEW_QUERY = _host_view_query()
 
 
 async def usage(db: Connection, host_id: str) -> dict[str, Any]:
@@ -278,7 +280,7 @@ async def usage(db: Connection, host_id: str) -> dict[str, Any]:
     return {row["resource_class"]: row for row in inventory_rows}
 
 
-async def forget(db: Connection, row: Row) -> None:
+async def delete_provider(db: Connection, row: Row) -> None:
     """Delete a host's resource provider and remove the host from all aggregates."""
     table = providers.provider
     await rows.delete(db, table, table.c.id == row["id"])

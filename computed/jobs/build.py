@@ -10,7 +10,7 @@ from computed import states
 from computed.contract import RUNNING, STOPPED
 from computed.db import claims, servers
 from computed.jobs import devices
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_on
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -36,13 +36,13 @@ async def build(service: Service, work: Row) -> Finish:
 
         await devices.connect_disks(job, row["host"], start)
         row = await job.server()
-    number = row["order_number"]
+    number = row["command_number"]
     await job.until(lambda server_row: is_on(server_row, number))
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
         columns: Row = {"launched_us": now_us, "terminated_us": None, "progress": 100}
-        if await ended(job, db, states.ACTIVE, **columns):
+        if await finish_action(job, db, states.ACTIVE, **columns):
             await devices.complete(db, service, job.server_id)
 
     return finish
@@ -54,7 +54,7 @@ async def claim_late(job: ServerJob) -> None:
     Each server uses its own transaction, to keep transactions short.
     """
     host, nics, disks = (await job.server())["host"], await job.nics(), await job.disks()
-    bound = all(nic["asked"].get("bound") == host for nic in nics)
+    bound = all(nic["requested"].get("bound") == host for nic in nics)
     if not bound or any(disk["attachment_id"] is None for disk in disks):
         async with job.writing() as db:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
@@ -66,8 +66,8 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None or row["deleted_us"] or row["task_state"] == "deleting":
         return
-    failure = row["seen_fault"] or reason
-    await ended(
+    failure = row["observed_fault"] or reason
+    await finish_action(
         job,
         db,
         states.ERROR,
@@ -75,7 +75,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
         fault=fault_of(service, f"The server could not be built: {failure}"),
         present=False,
         power=STOPPED,
-        orders=[],
+        commands=[],
     )
     await servers.add_followup_job(db, service, work, "server.scrub")
 
@@ -105,12 +105,12 @@ async def delete(service: Service, work: Row) -> Finish:
     await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
-        await end(db, service, row, job.asked.get("action_id", ""))
+        await finish_delete(db, service, row, job.parameters.get("action_id", ""))
 
     return finish
 
 
-async def end(db: Connection, service: Service, row: Row, action_id: str) -> None:
+async def finish_delete(db: Connection, service: Service, row: Row, action_id: str) -> None:
     """Mark a server that has left its host as deleted, and release its resources."""
     now_us = service.now_us()
     await devices.release_all(db, service, row, at_end=True)
@@ -130,7 +130,7 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
         deleted_us=now_us,
         terminated_us=now_us,
         host=None,
-        orders=[],
+        commands=[],
         # The row is kept for a month, but its secrets and bulky columns are cleared now.
         user_data=None,
         files={},
@@ -143,7 +143,7 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
     """Put the server in ERROR, from which the delete can be retried."""
     job = ServerJob(service, work)
     await servers.record_action_finish(
-        db, service, job.asked.get("action_id", ""), host=None, error=reason
+        db, service, job.parameters.get("action_id", ""), host=None, error=reason
     )
     await servers.change(
         db,

@@ -21,19 +21,21 @@ SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
 
 async def _find_device(job: ServerJob, kind: str) -> Row | None:
     device_rows = await (job.disks() if kind == "disk" else job.nics())
-    return next((device for device in device_rows if device["id"] == job.asked["part_id"]), None)
+    return next(
+        (device for device in device_rows if device["id"] == job.parameters["part_id"]), None
+    )
 
 
-async def _nothing(db: Connection) -> None:
+async def _no_op(db: Connection) -> None:
     del db
 
 
-def concluding(job: ServerJob, row: Row) -> Finish:
+def success_callback(job: ServerJob, row: Row) -> Finish:
     """Return a finish callback that records the action as successful."""
 
     async def finish(db: Connection) -> None:
         await servers.record_action_finish(
-            db, job.service, job.asked["action_id"], host=row["host"]
+            db, job.service, job.parameters["action_id"], host=row["host"]
         )
 
     return finish
@@ -62,19 +64,19 @@ async def attach_disk(service: Service, work: Row) -> Finish:
     row = await job.server()
     disk = await _find_device(job, "disk")
     if disk is None:
-        return _nothing
+        return _no_op
     # Reserve the volume until the server has a host again.
     if row["vm_state"] in SHELVED or not row["host"]:
-        await devices.hold_disk(job, disk)
-        return concluding(job, row)
+        await devices.reserve_disk(job, disk)
+        return success_callback(job, row)
     await devices.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
     if row["present"]:
-        await job.until(lambda server_row: attachment_id in server_row["seen"]["disks"])
+        await job.until(lambda server_row: attachment_id in server_row["observed"]["disks"])
 
     async def finish(db: Connection) -> None:
         await devices.complete(db, service, job.server_id)
-        await concluding(job, row)(db)
+        await success_callback(job, row)(db)
 
     return finish
 
@@ -82,8 +84,12 @@ async def attach_disk(service: Service, work: Row) -> Finish:
 async def on_attach_disk_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record the failure and add a job that releases the volume."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
-    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["part_id"])
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
+    await servers.add_followup_job(
+        db, service, work, "disk.drop", disk_id=job.parameters["part_id"]
+    )
 
 
 async def detach_disk(service: Service, work: Row) -> Finish:
@@ -99,13 +105,15 @@ async def detach_disk(service: Service, work: Row) -> Finish:
             # If the host is unresponsive, close the export without its confirmation.
             await job.until(partial(lacks_disk, attachment_id), or_silent=True)
         await devices.drop_disk(job, disk, with_volume=False)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record why the detach failed; the user may request it again."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
 
 
 async def attach_nic(service: Service, work: Row) -> Finish:
@@ -114,19 +122,21 @@ async def attach_nic(service: Service, work: Row) -> Finish:
     row = await job.server()
     nic = await _find_device(job, "nic")
     if nic is None:
-        return _nothing
+        return _no_op
     if row["host"] and row["present"]:
         port_id = nic["port_id"]
-        await job.until(lambda server_row: port_id in server_row["seen"]["interfaces"])
+        await job.until(lambda server_row: port_id in server_row["observed"]["interfaces"])
         await job.change_nic(nic["id"], plugged=True)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Record the failure and add a job that releases the port."""
     job = ServerJob(service, work)
-    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
-    again = {"part_id": job.asked["part_id"], "action_id": ""}
+    await servers.record_action_finish(
+        db, service, job.parameters["action_id"], host=None, error=reason
+    )
+    again = {"part_id": job.parameters["part_id"], "action_id": ""}
     await servers.add_followup_job(db, service, work, "nic.detach", **again)
 
 
@@ -141,26 +151,27 @@ async def detach_nic(service: Service, work: Row) -> Finish:
         await job.change_nic(nic["id"], mac="")
         if row["host"] and row["present"] and port_id:
             row = await job.until(
-                lambda server_row: port_id not in server_row["seen"]["interfaces"], or_silent=True
+                lambda server_row: port_id not in server_row["observed"]["interfaces"],
+                or_silent=True,
             )
         async with job.writing() as db:
             await devices.release_nic(db, service, row, nic)
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 async def grow_disk(service: Service, work: Row) -> Finish:
     """Wait until the guest has been notified that a volume has grown."""
     job = ServerJob(service, work)
     row = await job.server()
-    number = job.asked["number"]
+    number = job.parameters["number"]
     if row["host"] and row["present"] and row["power"] == "running":
         # A guest that is paused or suspended meanwhile is notified when it resumes.
         await job.until(
             lambda server_row: (
-                server_row["seen_order"] >= number or server_row["power"] != "running"
+                server_row["observed_command"] >= number or server_row["power"] != "running"
             )
         )
-    return concluding(job, row)
+    return success_callback(job, row)
 
 
 HANDLERS = {

@@ -6,36 +6,44 @@ from computed import states
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_off, is_on
+from computed.jobs.move import bring_up_on_host
+from computed.jobs.server_job import (
+    Finish,
+    JobHandler,
+    ServerJob,
+    fault_of,
+    finish_action,
+    is_off,
+    is_on,
+)
 from computed.service import Service
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
+VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 
 
 async def power(service: Service, work: Row) -> Finish:
     """Wait until the host reports the requested power state."""
     job = ServerJob(service, work)
-    goal, number = job.asked["power"], job.asked["number"]
+    goal, number = job.parameters["power"], job.parameters["number"]
     row = await job.server()
     if goal == RUNNING and not await has_all_devices(job, row):
-        await bring(job, row["host"], power_on=True)
+        await bring_up_on_host(job, row["host"], power_on=True)
 
     def reached(row: Row) -> bool:
         if goal == STOPPED:
             return is_off(row)
         if number:
             return is_on(row, number)
-        return bool(row["seen_power"] == goal)
+        return bool(row["observed_power"] == goal)
 
     await job.until(reached)
-    end = BY_POWER.get(goal, states.STOPPED)
+    end = VM_STATE_BY_POWER.get(goal, states.STOPPED)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, end, fault=None)
+        await finish_action(job, db, end, fault=None)
 
     return finish
 
@@ -56,10 +64,10 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
 
     An action that failed partway may have left disks unconnected.
     """
-    disks = [disk for disk in await job.staying_disks() if disk["source"] != "replaced"]
+    disks = [disk for disk in await job.remaining_disks() if disk["source"] != "replaced"]
     served = [disk["attachment_id"] for disk in disks if disk["connection"]]
     async with job.service.database.read() as db:
-        lost = await job.service.volumes.without_way(db, served)
+        lost = await job.service.volumes.attachments_without_export(db, served)
     for disk in disks:
         if disk["attachment_id"] in lost:
             # Keep the disk in the desired state, or the host would start the guest without it.
@@ -68,21 +76,21 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """Adopt the power state that the host reports, and cancel pending orders."""
+    """Adopt the power state that the host reports, and cancel pending commands."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
-    observed_power = row["seen_power"]
-    power_now = observed_power if observed_power in BY_POWER else STOPPED
-    await ended(
+    observed_power = row["observed_power"]
+    power_now = observed_power if observed_power in VM_STATE_BY_POWER else STOPPED
+    await finish_action(
         job,
         db,
-        BY_POWER.get(observed_power, states.STOPPED),
-        error=row["seen_fault"] or reason,
-        fault=fault_of(service, row["seen_fault"] or reason),
+        VM_STATE_BY_POWER.get(observed_power, states.STOPPED),
+        error=row["observed_fault"] or reason,
+        fault=fault_of(service, row["observed_fault"] or reason),
         power=power_now,
-        orders=[],
+        commands=[],
     )
 
 

@@ -10,9 +10,9 @@ from functools import partial
 from computed import states
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring
+from computed.jobs.move import bring_up_on_host
 from computed.jobs.rescue_rebuild import lacks_disk, on_power_failure
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
 from core.errors import Refused
 from core.sql.database import Connection
@@ -26,20 +26,20 @@ async def rebuild(service: Service, work: Row) -> Finish:
     """Stop the guest, detach and reimage its root volume, then restore its state."""
     job = ServerJob(service, work)
     row = await job.server()
-    await job.off()
-    if job.asked["image_id"] and row["progress"] < IMAGED:
+    await job.power_off()
+    if job.parameters["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
-        await _begin_again(job, job.asked["image_id"])
+        await _reimage_root_volume(job, job.parameters["image_id"])
         async with job.writing() as db:
-            await devices.follow_volume(db, service, job.server_id, job.asked)
+            await devices.follow_volume(db, service, job.server_id, job.parameters)
             spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
             await servers.change(db, service, job.server_id, **spawning)
-    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
-    end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
+    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
+    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await ended(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -48,27 +48,27 @@ async def _root(job: ServerJob) -> Row:
     return next(disk for disk in await job.disks() if disk["boot_index"] == 0)
 
 
-async def _begin_again(job: ServerJob, image_id: str) -> None:
+async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
     """Reimage the root volume, which stays reserved for the server meanwhile.
 
     Raises:
         Refused: The volume cannot be reimaged.
     """
     disk = await _root(job)
-    if "contents_id" not in job.asked:
+    if "contents_id" not in job.parameters:
         await job.change_disk(disk["id"], connection=None)
         await job.until(partial(lacks_disk, disk["attachment_id"]))
         await devices.disconnect_disk(job, disk)
         async with job.writing() as db:
             row = await servers.get(db, job.server_id)
-            for server_disk in await servers.disks_of(db, job.server_id):
+            for server_disk in await servers.get_disks(db, job.server_id):
                 await devices.claim_disk(db, job.service, row, server_disk)
             service_context = job.service.context()
             promised = await job.service.volumes.reimage(
                 db, service_context, disk["volume_id"], image_id
             )
-            await job.remember(db, contents_id=promised)
-    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.asked[
+            await job.save_progress(db, contents_id=promised)
+    if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.parameters[
         "contents_id"
     ]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be reimaged")

@@ -8,8 +8,8 @@ from computed import states
 from computed.contract import STOPPED
 from computed.db import servers
 from computed.jobs import devices
-from computed.jobs.move import bring, settle
-from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
+from computed.jobs.move import bring_up_on_host, define_on_host
+from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action
 from computed.service import Service
 from core.sql import rows
 from core.sql.database import Connection
@@ -20,19 +20,19 @@ async def rescue(service: Service, work: Row) -> Finish:
     """Boot the server from a rescue disk, with its own disks also attached."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk_id = job.asked["disk_id"]
+    disk_id = job.parameters["disk_id"]
     # Otherwise the guest would first boot from the disk that needs rescuing.
     if not row["present"]:
-        await job.off()
-    await settle(job, row["host"])
+        await job.power_off()
+    await define_on_host(job, row["host"])
     if row["rescue"] is None:
-        await job.off()
+        await job.power_off()
         await job.change(rescue={"disk_id": disk_id})
-    await job.on()
+    await job.power_on()
     await devices.complete_disks(job)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, states.RESCUED)
+        await finish_action(job, db, states.RESCUED)
 
     return finish
 
@@ -41,8 +41,12 @@ async def on_rescue_failure(service: Service, db: Connection, work: Row, reason:
     """Put the server in ERROR and add a job that deletes the rescue disk."""
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
-    await ended(job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED)
-    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["disk_id"])
+    await finish_action(
+        job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED
+    )
+    await servers.add_followup_job(
+        db, service, work, "disk.drop", disk_id=job.parameters["disk_id"]
+    )
 
 
 async def unrescue(service: Service, work: Row) -> Finish:
@@ -50,15 +54,15 @@ async def unrescue(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     row = await job.server()
     if row["rescue"] is not None:
-        await job.off()
+        await job.power_off()
         await job.change(rescue=None)
-    await job.on()
+    await job.power_on()
     for disk in await job.disks():
         if disk["source"] == "rescue":
             await devices.drop_disk(job, disk, with_volume=True)
 
     async def finish(db: Connection) -> None:
-        await ended(job, db, states.ACTIVE)
+        await finish_action(job, db, states.ACTIVE)
 
     return finish
 
@@ -67,34 +71,34 @@ async def on_power_failure(service: Service, db: Connection, work: Row, reason: 
     """Put the server in ERROR, from which a hard reboot may recover it."""
     job = ServerJob(service, work)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
-    failure = (row or {}).get("seen_fault") or reason
-    await ended(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
+    failure = (row or {}).get("observed_fault") or reason
+    await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
 async def rebuild(service: Service, work: Row) -> Finish:
     """Replace the root disk with a new clone of an image, keeping other devices."""
     job = ServerJob(service, work)
     row = await job.server()
-    disk_id = job.asked["disk_id"]
+    disk_id = job.parameters["disk_id"]
     fresh = next(
         (server_disk for server_disk in await job.disks() if server_disk["id"] == disk_id), None
     )
     if fresh is not None and fresh["boot_index"] != 0:
         ready_disk = await devices.ensure_volume(job, fresh)
         await job.change(task_state="rebuild_spawning")
-        await job.off()
+        await job.power_off()
         now = await _row(job, disk_id)
         now["size_gb"] = ready_disk["size_gb"]
         await devices.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
-    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
+    await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await devices.drop_disk(job, disk, with_volume=True)
-    end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
+    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await ended(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -108,7 +112,7 @@ async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
 
     The host must never receive both, because they share a device name.
     """
-    for disk in await servers.disks_of(db, server_id):
+    for disk in await servers.get_disks(db, server_id):
         if disk["id"] == disk_id:
             await rows.update(db, servers.DISKS, disk_id, {"boot_index": 0, "position": 0})
         elif disk["boot_index"] == 0:
@@ -123,12 +127,12 @@ async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason
     """
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rebuilt: {reason}")
-    await ended(job, db, states.ERROR, error=reason, fault=fault)
-    for disk in await servers.disks_of(db, job.server_id):
-        fresh = disk["id"] == job.asked["disk_id"] and disk["boot_index"] != 0
+    await finish_action(job, db, states.ERROR, error=reason, fault=fault)
+    for disk in await servers.get_disks(db, job.server_id):
+        fresh = disk["id"] == job.parameters["disk_id"] and disk["boot_index"] != 0
         # Restore the image attributes, which must match the disk that the guest boots from.
         if fresh:
-            await servers.change(db, service, job.server_id, **job.asked.get("before", {}))
+            await servers.change(db, service, job.server_id, **job.parameters.get("before", {}))
         if fresh or disk["source"] == "replaced":
             await servers.add_followup_job(db, service, work, "disk.drop", disk_id=disk["id"])
 
@@ -137,7 +141,7 @@ async def image_of_disk(db: Connection, row: Row) -> Row:
     """Return the image columns to restore if a rebuild has not yet swapped the disk."""
     table = servers.JOBS.table
     for work in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
-        for disk in await servers.disks_of(db, row["id"]):
+        for disk in await servers.get_disks(db, row["id"]):
             if disk["id"] == work["parameters"]["disk_id"] and disk["boot_index"] != 0:
                 return dict(work["parameters"].get("before", {}))
     return {}
@@ -153,14 +157,14 @@ def is_left_over(disk: Row, row: Row) -> bool:
 
 def lacks_disk(attachment_id: str | None, row: Row) -> bool:
     """Return True if the host does not report the attachment in the guest."""
-    return attachment_id not in row["seen"]["disks"]
+    return attachment_id not in row["observed"]["disks"]
 
 
 async def drop(service: Service, work: Row) -> Finish:
     """Unplug and release one disk."""
     job = ServerJob(service, work)
     for disk in await job.disks():
-        if disk["id"] == job.asked["disk_id"]:
+        if disk["id"] == job.parameters["disk_id"]:
             await job.change_disk(disk["id"], connection=None)
             await job.until(partial(lacks_disk, disk["attachment_id"]), or_silent=True)
             # Keep a volume that the user supplied, even if it was marked for deletion with the

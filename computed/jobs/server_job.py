@@ -26,7 +26,7 @@ SILENT_US = 30_000_000  # Stop waiting for a host that has not reported for this
 LOST_US = 20_000_000
 # A poll normally takes 1 s. A gap this long means that this process was paused and could not
 # receive reports.
-NAP_US = 5_000_000
+PAUSE_GAP_US = 5_000_000
 POLL_S = 0.05
 POLL_S_MAX = 0.5
 
@@ -38,12 +38,12 @@ class ServerJob:
         self.service = service
         self.work = work
         self.server_id: str = work["subject_id"]
-        self.asked: Row = work["parameters"]
+        self.parameters: Row = work["parameters"]
 
     async def server(self) -> Row:
         """Return the current server row; raise Refused if it is deleted or deleting."""
         async with self.service.database.read() as db:
-            return await self._living(db)
+            return await self._get_undeleted_server(db)
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[Connection]:
@@ -53,11 +53,11 @@ class ServerJob:
             Refused: The server is deleted or being deleted.
         """
         async with self.service.database.write() as db:
-            row = await self._living(db)
+            row = await self._get_undeleted_server(db)
             yield db
-        self.service.wanted.wake(row["host"])
+        self.service.desired_state_changed.wake(row["host"])
 
-    async def _living(self, db: Connection) -> Row:
+    async def _get_undeleted_server(self, db: Connection) -> Row:
         row = await rows.by_id(db, servers.TABLE, self.server_id)
         if row is None or row["deleted_us"]:
             raise Refused("Gone", "the server no longer exists")
@@ -65,30 +65,30 @@ class ServerJob:
             raise Refused("Going", "the server is being deleted")
         return row
 
-    async def remember(self, db: Connection, **parameters: Any) -> None:
+    async def save_progress(self, db: Connection, **parameters: Any) -> None:
         """Store progress in the job's parameters so that later attempts can read it."""
-        self.asked = {**self.asked, **parameters}
-        await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.asked})
+        self.parameters = {**self.parameters, **parameters}
+        await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.parameters})
 
     async def disks(self) -> list[Row]:
         """Return the server's disk rows."""
         async with self.service.database.read() as db:
-            return await servers.disks_of(db, self.server_id)
+            return await servers.get_disks(db, self.server_id)
 
-    async def staying_disks(self) -> list[Row]:
+    async def remaining_disks(self) -> list[Row]:
         """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
-            leaving = await servers.leaving_disks(db, self.server_id)
+            leaving = await servers.detaching_disk_ids(db, self.server_id)
             return [
                 disk
-                for disk in await servers.disks_of(db, self.server_id)
+                for disk in await servers.get_disks(db, self.server_id)
                 if disk["id"] not in leaving
             ]
 
     async def nics(self) -> list[Row]:
         """Return the server's interface rows."""
         async with self.service.database.read() as db:
-            return await servers.nics_of(db, self.server_id)
+            return await servers.get_nics(db, self.server_id)
 
     async def change(self, **columns: Any) -> None:
         """Update the server row and notify its host."""
@@ -105,14 +105,14 @@ class ServerJob:
         async with self.writing() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
-    async def request_power_state(self, power: str, order: str = "") -> Row:
+    async def request_power_state(self, power: str, command: str = "") -> Row:
         """Set the desired power state and return the updated server row.
 
-        Orders that other jobs added meanwhile are preserved.
+        Commands that other jobs added meanwhile are preserved.
         """
         async with self.writing() as db:
             row = await servers.get(db, self.server_id)
-            columns = servers.power_request_columns(row, power, order)
+            columns = servers.power_request_columns(row, power, command)
             await servers.change(db, self.service, self.server_id, **columns)
         return {**row, **columns}
 
@@ -136,40 +136,40 @@ class ServerJob:
             mark = feed.mark
             row = await self.server()
             now_us = self.service.now_us()
-            waited_us = waited_us + now_us - before_us if now_us - before_us < NAP_US else 0
+            waited_us = waited_us + now_us - before_us if now_us - before_us < PAUSE_GAP_US else 0
             before_us = now_us
             if holds(row) or (enough_us and waited_us > enough_us):
                 return row
             if waited_us > SILENT_US:
-                silence = await self._silence(row)
+                silence = await self._overdue_message(row)
                 if silence and or_silent:
                     return row
                 if silence:
                     raise Refused("Silent", silence)
             await feed.wait(WAIT_S, mark)
 
-    async def _silence(self, row: Row) -> str:
+    async def _overdue_message(self, row: Row) -> str:
         """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
-        silent_us = hosts.heartbeat_age_us(self.service, host["seen_us"] if host else 0)
+        silent_us = hosts.heartbeat_age_us(self.service, host["heartbeat_us"] if host else 0)
         seconds = silent_us // 1_000_000 if host else 0
         late = silent_us > SILENT_US
         return f"host {row['host']} has not reported for {seconds} s" if late else ""
 
-    async def off(self) -> Row:
+    async def power_off(self) -> Row:
         """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
             await self.request_power_state("stopped")
         return await self.until(is_off)
 
-    async def on(self) -> Row:
+    async def power_on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
-        number = row["order_number"]
+        number = row["command_number"]
         return await self.until(lambda server_row: is_on(server_row, number))
 
-    async def patience(self, attempt: int) -> None:
+    async def back_off(self, attempt: int) -> None:
         """Sleep with exponential backoff while polling another service."""
         pause_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
         await self.service.reported.of(self.server_id).wait(pause_s)
@@ -177,20 +177,20 @@ class ServerJob:
 
 def is_gone(row: Row) -> bool:
     """Return True if no host has the server's guest."""
-    return row["host"] is None or row["seen_power"] == "absent"
+    return row["host"] is None or row["observed_power"] == "absent"
 
 
 def is_off(row: Row) -> bool:
     """Return True if the guest is stopped, crashed or absent."""
-    return row["seen_power"] in {"stopped", "crashed", "absent"}
+    return row["observed_power"] in {"stopped", "crashed", "absent"}
 
 
 def is_on(row: Row, number: int) -> bool:
-    """Return True if the guest is running and order `number` has been completed."""
-    return bool(row["seen_power"] == "running" and row["seen_order"] >= number)
+    """Return True if the guest is running and command `number` has been completed."""
+    return bool(row["observed_power"] == "running" and row["observed_command"] >= number)
 
 
-async def ended(
+async def finish_action(
     job: ServerJob, db: Connection, vm_state: str, *, error: str = "", **columns: Any
 ) -> bool:
     """Record the end of an action and set the server's final state.
@@ -202,7 +202,7 @@ async def ended(
     if row is None:
         return False
     await servers.record_action_finish(
-        db, job.service, job.asked.get("action_id", ""), host=row["host"], error=error
+        db, job.service, job.parameters.get("action_id", ""), host=row["host"], error=error
     )
     if row["deleted_us"] or row["task_state"] == "deleting":
         return False
@@ -217,6 +217,6 @@ def fault_of(service: Service, message: str, code: int = 500) -> Row:
     return {"code": code, "message": message[:1000], "created_us": service.now_us()}
 
 
-def busy(message: str) -> Unavailable:
+def retry_error(message: str) -> Unavailable:
     """Return an `Unavailable` error that causes the job to be retried."""
     return Unavailable("Busy", message)

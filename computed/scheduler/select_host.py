@@ -22,7 +22,7 @@ async def build_request_spec(
 ) -> RequestSpec:
     """Return a server's scheduling requirements, including hints and group policy."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
-    needs = filters.needs_of(flavor["extra_specs"], properties)
+    needs = filters.parse_requirements(flavor["extra_specs"], properties)
     spec = needs._replace(
         resources=filters.resources_of(flavor, local_disk=bool(server["image_id"])),
         zone=server["pinned_zone"] or "",
@@ -59,7 +59,9 @@ async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> Request
         if row["host"]:
             members_by_host[row["host"]] = members_by_host.get(row["host"], 0) + 1
     most = int(group["rules"].get("max_server_per_host", 1))
-    return spec._replace(policy=group["policy"], group_hosts=members_by_host, group_most=most)
+    return spec._replace(
+        policy=group["policy"], group_hosts=members_by_host, group_max_per_host=most
+    )
 
 
 async def select_and_claim(
@@ -75,29 +77,29 @@ async def select_and_claim(
     return verdict
 
 
-REASONS_KEPT = 200
+STORED_REASONS_MAX = 200
 
 
 async def record_result(
     db: Connection, service: Service, server_id: str, verdict: SchedulingResult
 ) -> None:
     """Store the scheduler's result and reasons for a server."""
-    table = tables.verdict
+    table = tables.scheduling_result
     await rows.delete(db, table, table.c.id == server_id)
     refused = [reason for reason in verdict.reasons if reason[1] != "weight"]
     weighed = [reason for reason in verdict.reasons if reason[1] == "weight"]
     row = {
         "id": server_id,
-        "reasons": [list(reason) for reason in (weighed + refused)[:REASONS_KEPT]],
+        "reasons": [list(reason) for reason in (weighed + refused)[:STORED_REASONS_MAX]],
         "host": verdict.host.name if verdict.host else None,
         "created_us": service.now_us(),
     }
     await rows.insert(db, table, row)
 
 
-async def why(db: Connection, server_id: str) -> Row | None:
+async def get_result(db: Connection, server_id: str) -> Row | None:
     """Return the latest scheduling result for a server, if any.
 
     Each entry of `reasons` is a host, a filter name or `weight`, and a message.
     """
-    return await rows.by_id(db, tables.verdict, server_id)
+    return await rows.by_id(db, tables.scheduling_result, server_id)

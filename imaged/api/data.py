@@ -11,7 +11,7 @@ from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
 from imaged import access, limits, quota, states
-from imaged.api.body import kind
+from imaged.api.body import media_type
 from imaged.content import Contents
 from imaged.ingest.upload import Claim, Uploader
 from imaged.service import STORE, Service
@@ -21,22 +21,22 @@ RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 CONTENT_RANGE = re.compile(r"bytes (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)")
 
 
-class Part(NamedTuple):
-    """Byte range of an image. `whole` is True if no range was requested."""
+class ByteRange(NamedTuple):
+    """Byte range of an image. `is_complete` is True if no range was requested."""
 
     offset: int
     length: int
-    whole: bool
+    is_complete: bool
 
 
-def part_of(size: int, range_header: str | None, content_range: str | None) -> Part:
+def requested_range(size: int, range_header: str | None, content_range: str | None) -> ByteRange:
     """Return the byte range that a download requests, or raise Fault 416.
 
     The request may have a single-range `Range` header or, as in older API versions, a
     `Content-Range` header.
     """
     if range_header is None and content_range is None:
-        return Part(0, size, whole=True)
+        return ByteRange(0, size, is_complete=True)
     if range_header is not None:
         match = RANGE.fullmatch(range_header.strip())
         if match is None or not (match[1] or match[2]):
@@ -53,7 +53,7 @@ def part_of(size: int, range_header: str | None, content_range: str | None) -> P
         begin, end = int(match[1]), int(match[2]) + 1
     if begin >= end or end > size:
         raise unsatisfiable(size)
-    return Part(begin, end - begin, whole=False)
+    return ByteRange(begin, end - begin, is_complete=False)
 
 
 def unsatisfiable(size: int) -> Fault:
@@ -68,10 +68,10 @@ def unsatisfiable(size: int) -> Fault:
 class Data:
     """Handlers for uploading, staging and downloading image data."""
 
-    def __init__(self, library: Service, contents: Contents, intake: Uploader) -> None:
-        self._library = library
+    def __init__(self, service: Service, contents: Contents, intake: Uploader) -> None:
+        self._service = service
         self._contents = contents
-        self._intake = intake
+        self._uploader = intake
 
     def routes(self) -> list[Route]:
         image_path = "/v2/images/{image_id}"
@@ -86,33 +86,36 @@ class Data:
         store = call.request.header("x-image-meta-store") or STORE
         if store != STORE:
             raise bad_request(f"Store for identifier {store[:80]} not found")
-        size = announced(call)
-        claim = await self._claimed(call, states.SAVING, size)
-        await self._intake.upload(claim, aiter(call.request.body), size)
+        size = declared_size(call)
+        claim = await self._claim_image(call, states.SAVING, size)
+        await self._uploader.upload(claim, aiter(call.request.body), size)
 
     async def stage(self, call: ApiRequest) -> None:
         """Stage the uploaded data for a later import."""
-        size = announced(call)
-        claim = await self._claimed(call, states.UPLOADING, size)
-        await self._intake.stage(claim, aiter(call.request.body), size)
+        size = declared_size(call)
+        claim = await self._claim_image(call, states.UPLOADING, size)
+        await self._uploader.stage(claim, aiter(call.request.body), size)
 
-    async def _claimed(self, call: ApiRequest, status: str, size: int | None) -> Claim:
+    async def _claim_image(self, call: ApiRequest, status: str, size: int | None) -> Claim:
         call.absence_is_open = True
-        if kind(call) != OCTETS:
+        if media_type(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
-        async with self._library.database.write() as db:
+        async with self._service.database.write() as db:
             image = await access.open_image(call, db)
             if image.row["status"] != states.QUEUED:
-                states.check_move(image.row["status"], status)
+                states.check_transition(image.row["status"], status)
                 raise conflict(f"Image {image.row['id']} already has data.")
-            requested_quota = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
+            requested_quota = {
+                quota.UPLOADING: 1,
+                quota.quota_resource_for(status): quota.mib(size or 1),
+            }
             await limits.check(db, call, image.row["owner"], requested_quota)
             _check_described(image.row, status)
-            return await self._intake.claim(db, image.row, status)
+            return await self._uploader.claim(db, image.row, status)
 
     async def download(self, call: ApiRequest) -> ApiResponse:
         """Stream the image data or a range of it, or return 204 if there is no data."""
-        async with self._library.database.read() as db:
+        async with self._service.database.read() as db:
             image = await access.find_visible_image(call, db)
         row = image.row
         deactivated = row["status"] == states.DEACTIVATED
@@ -129,16 +132,18 @@ class Data:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")
         if row["status"] not in states.READABLE:
             return ApiResponse(status=204)
-        return self._streamed(call, row)
+        return self._stream_response(call, row)
 
-    def _streamed(self, call: ApiRequest, row: Row) -> ApiResponse:
+    def _stream_response(self, call: ApiRequest, row: Row) -> ApiResponse:
         request = call.request
-        part = part_of(row["size"], request.header("range"), request.header("content-range"))
+        part = requested_range(
+            row["size"], request.header("range"), request.header("content-range")
+        )
         headers = [("Content-Type", OCTETS), ("Accept-Ranges", "bytes")]
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
         status = 200
-        if not part.whole:
+        if not part.is_complete:
             last = part.offset + part.length - 1
             headers.append(("Content-Range", f"bytes {part.offset}-{last}/{row['size']}"))
             status = 206
@@ -146,7 +151,7 @@ class Data:
         return ApiResponse(body, status, tuple(headers), part.length)
 
 
-def announced(call: ApiRequest) -> int | None:
+def declared_size(call: ApiRequest) -> int | None:
     """Return the declared upload size in bytes, or None if it is unknown.
 
     Raises:

@@ -15,7 +15,7 @@ WAIT_S = 20
 SLACK_S = 10.0
 
 
-class Control:
+class ApiClient:
     """Networking API client for one host."""
 
     def __init__(self, api: ServiceLink, host: str) -> None:
@@ -30,7 +30,7 @@ class Control:
             raise Unavailable("Networking", f"the Networking API returned {reply.status}")
         return reply
 
-    async def wanted(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
+    async def poll_desired_state(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
         """Long-poll for a desired state whose version differs from `known_version`.
 
         Raises:

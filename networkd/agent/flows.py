@@ -13,7 +13,7 @@ from socket import AF_INET
 
 from core.env import Env
 from networkd.agent import netfilter
-from networkd.agent.netns import path_of, within
+from networkd.agent.netns import call_in_namespace, path_of
 from networkd.contract import Router
 from networkd.plan.conntrack_limits import BEGAN, SPOKEN_TO
 from networkd.plan.flows import Translations
@@ -22,7 +22,7 @@ Work = Callable[[], object]  # Runs in a thread inside the namespace.
 Done = Callable[[], None]
 
 
-def end_stale(router: Router, left: frozenset[str]) -> int:
+def delete_stale(router: Router, left: frozenset[str]) -> int:
     """Delete the connections that a router's current translations do not allow.
 
     This includes connections of the released addresses in `left`.
@@ -34,27 +34,27 @@ def end_stale(router: Router, left: frozenset[str]) -> int:
         OSError: A netlink request failed.
     """
     allow = Translations(router, left).allow
-    return netfilter.end(
+    return netfilter.delete_connections(
         connection
-        for connection in netfilter.tracked(AF_INET)
+        for connection in netfilter.tracked_connections(AF_INET)
         if not allow(netfilter.flow(connection))
     )
 
 
-def end_owned(numbers: set[int]) -> None:
+def delete_for_ports(numbers: set[int]) -> None:
     """Delete all connections marked with the given port numbers, or raise OSError."""
     for number in sorted(numbers):
-        netfilter.end_marked(number << 16, BEGAN)
-        netfilter.end_marked(number, SPOKEN_TO)
+        netfilter.delete_by_mark(number << 16, BEGAN)
+        netfilter.delete_by_mark(number, SPOKEN_TO)
 
 
-def end_others(owners: set[int]) -> None:
+def delete_for_unknown_ports(owners: set[int]) -> None:
     """Delete all connections of ports that are not in `owners`, or raise OSError."""
     marks = netfilter.marks()
-    end_owned({half for mark in marks for half in halves(mark)} - owners)
+    delete_for_ports({half for mark in marks for half in port_numbers_in_mark(mark)} - owners)
 
 
-def halves(mark: int) -> set[int]:
+def port_numbers_in_mark(mark: int) -> set[int]:
     """Return the port numbers encoded in a connection mark."""
     return {(mark & BEGAN) >> 16, mark & SPOKEN_TO} - {0}
 
@@ -68,12 +68,12 @@ class Flows:
         self._translated: dict[str, Router] = {}
         # Possible owners of connections, by namespace: (address, port) pairs behind routers, and
         # ports with their mark numbers.
-        self._held: dict[str, set[tuple[str, str]]] = {}
+        self._holders: dict[str, set[tuple[str, str]]] = {}
         self._owned: dict[str, set[tuple[str, int]]] = {}
         self._due: dict[str, tuple[str, Work, Done]] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         # Run one cleanup at a time, because reconcile passes also need threads.
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._failed: dict[str, tuple[str, str]] = {}
 
     @property
@@ -81,21 +81,27 @@ class Flows:
         """The cleanup errors, by the ID of the affected router or namespace."""
         return dict(self._failed.values())
 
-    def own(self, space: str, owners: dict[str, int]) -> None:
+    def set_ports(self, space: str, owners: dict[str, int]) -> None:
         """Record the current ports and mark numbers, and delete removed ports' connections.
 
         The first call also scans for connections left from before this agent started.
         """
         now, tracked = set(owners.items()), self._owned.get(space)
         if tracked is None:
-            work, done = partial(end_others, set(owners.values())), self._owned.__setitem__
+            work, done = (
+                partial(delete_for_unknown_ports, set(owners.values())),
+                self._owned.__setitem__,
+            )
             self._start(space, space, work, partial(done, space, now))
             return
         tracked |= now
         if gone := tracked - now:
             numbers = {number for _, number in gone}
             self._start(
-                space, space, partial(end_owned, numbers), partial(tracked.difference_update, gone)
+                space,
+                space,
+                partial(delete_for_ports, numbers),
+                partial(tracked.difference_update, gone),
             )
 
     def translate(self, space: str, router: Router, holders: Iterable[tuple[str, str]]) -> None:
@@ -103,7 +109,7 @@ class Flows:
 
         If they changed, start deleting the stale connections.
         """
-        now, tracked = set(holders), self._held.setdefault(space, set())
+        now, tracked = set(holders), self._holders.setdefault(space, set())
         tracked |= now
         gone = tracked - now
         if gone or self._translated.get(space) != router:
@@ -113,11 +119,11 @@ class Flows:
                 tracked.difference_update(gone)
 
             left = frozenset(address for address, _ in gone)
-            self._start(space, router.id, partial(end_stale, router, left), done)
+            self._start(space, router.id, partial(delete_stale, router, left), done)
 
-    def forget(self, space: str) -> None:
+    def discard_namespace(self, space: str) -> None:
         """Drop the state of a deleted namespace, whose connections were deleted with it."""
-        for by_namespace in (self._translated, self._held, self._owned, self._due, self._failed):
+        for by_namespace in (self._translated, self._holders, self._owned, self._due, self._failed):
             by_namespace.pop(space, None)
 
     def _start(self, space: str, concerns: str, work: Work, done: Done) -> None:
@@ -136,8 +142,8 @@ class Flows:
         while due := self._due.pop(space, None):
             concerns, work, done = due
             try:
-                async with self._one:
-                    await self._env.offload(partial(within, space, work))
+                async with self._lock:
+                    await self._env.offload(partial(call_in_namespace, space, work))
             except OSError as error:
                 if path_of(space).exists():
                     self._failed[space] = concerns, f"failed to terminate connections: {error}"

@@ -12,15 +12,15 @@ import msgspec
 
 from core.real import write_durably
 from networkd.contract import HostState, RetainedPort
-from networkd.plan.retained_ports import local_part, strange, with_retained
+from networkd.plan.retained_ports import local_part, unlisted_ports, with_retained
 
 log = logging.getLogger("ringstack.network")
 
 FILE = "network-has.json"
-NOTHING = HostState("", "")
+EMPTY_STATE = HostState("", "")
 
 
-class Memory:
+class StateFile:
     """The agent's state file.
 
     If the file is missing or cannot be written, the host follows the desired state alone.
@@ -29,23 +29,25 @@ class Memory:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._raw = path.read_bytes() if path.exists() else b""
-        self._has = NOTHING
+        self._local_state = EMPTY_STATE
         # Retained ports that the last desired state did not mention.
-        self.kept: dict[str, RetainedPort] = {}
+        self.retained: dict[str, RetainedPort] = {}
         try:
-            self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else NOTHING
+            self._local_state = (
+                msgspec.json.decode(self._raw, type=HostState) if self._raw else EMPTY_STATE
+            )
         except msgspec.MsgspecError as error:
             log.error("%s cannot be read: %s", path, error)
 
     def complete(self, state: HostState) -> HostState:
         """Return the desired state plus local resources that were not explicitly removed."""
-        completed = with_retained(state, self._has)
-        self.kept, before = strange(completed, state), self.kept
-        if self.kept.keys() - before.keys():
-            unknown = ", ".join(sorted(completed.own - state.own))
+        completed = with_retained(state, self._local_state)
+        self.retained, before = unlisted_ports(completed, state), self.retained
+        if self.retained.keys() - before.keys():
+            unknown = ", ".join(sorted(completed.local_ids - state.local_ids))
             log.warning("the desired state does not include %s: leaving them unchanged", unknown)
-        self._has = local_part(completed)
-        raw = msgspec.json.encode(self._has)
+        self._local_state = local_part(completed)
+        raw = msgspec.json.encode(self._local_state)
         if raw != self._raw:
             try:
                 write_durably(self._path, raw)

@@ -21,9 +21,9 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.converters import SHOWN_ONLY, Attribute, Convert, address_or_cidr, array, cidr
+from networkd.converters import READ_ONLY, Attribute, Convert, address_or_cidr, array, cidr
 from networkd.db import security_groups
-from networkd.fault import NetworkFault, bad, in_use, malformed
+from networkd.fault import NetworkFault, bad_request, in_use, malformed
 from networkd.hostsync.invalidation import changing
 from networkd.tables import security_group
 
@@ -53,7 +53,7 @@ class AddressGroups(Resource):
         **NAMED,
         **TAGGED,
         "addresses": Attribute(ADDRESSES, [], put=False),
-        "shared": SHOWN_ONLY,
+        "shared": READ_ONLY,
     }
 
     def routes(self) -> list[Route]:
@@ -62,7 +62,14 @@ class AddressGroups(Resource):
         return [
             *super().routes(),
             Route("PUT", f"{single}/add_addresses", "add_addresses", self.add, 200, _any),
-            Route("PUT", f"{single}/remove_addresses", "remove_addresses", self.take, 200, _any),
+            Route(
+                "PUT",
+                f"{single}/remove_addresses",
+                "remove_addresses",
+                self.remove_addresses,
+                200,
+                _any,
+            ),
         ]
 
     async def render_views(self, db: Connection, group_rows: list[Row]) -> list[View]:
@@ -102,7 +109,7 @@ class AddressGroups(Resource):
             raise malformed("The body must be an address group with its addresses.")
         addresses: list[str] = convert(item["addresses"], "addresses")
         if not addresses:
-            raise bad("No addresses were specified.")
+            raise bad_request("No addresses were specified.")
         return addresses
 
     async def _change(
@@ -110,10 +117,10 @@ class AddressGroups(Resource):
     ) -> dict[str, Any]:
         check_revision(call, row)
         if len(addresses) > ADDRESSES_MAX:
-            raise bad(f"An address group can have at most {ADDRESSES_MAX} addresses.")
+            raise bad_request(f"An address group can have at most {ADDRESSES_MAX} addresses.")
         await rows.update(db, self.table, row["id"], {"addresses": addresses})
         await touch(db, self.service, self.table, row["id"])
-        return {"address_group": await self.answer(db, call, row["id"])}
+        return {"address_group": await self.render_one(db, call, row["id"])}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add addresses to a group, rejecting any that it already contains."""
@@ -123,18 +130,18 @@ class AddressGroups(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "add_addresses", target_of(view))
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
-                raise bad(
+                raise bad_request(
                     f"Addresses {', '.join(duplicates)} already exist in the address group "
                     f"{row['id']}.",
                     "AddressesAlreadyExist",
                 )
             return await self._change(db, call, row, [*row["addresses"], *requested])
 
-    async def take(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_addresses(self, call: ApiRequest) -> dict[str, Any]:
         """Remove addresses from a group.
 
         Any address that is not in the group causes a 404, including one that is not a valid
@@ -146,7 +153,7 @@ class AddressGroups(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "remove_addresses", target_of(view))
             unknown = sorted(set(requested) - set(row["addresses"]))
             if unknown:

@@ -24,19 +24,19 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.converters import (
+    READ_ONLY,
     REQUIRED,
-    SHOWN_ONLY,
     Attribute,
     array,
     boolean,
     cidr,
     integer,
-    nothing_but,
+    only_value,
     optional,
 )
 from networkd.db import subnets
-from networkd.fault import bad, in_use, malformed
-from networkd.ipam.addresses import outside, without
+from networkd.fault import bad_request, in_use, malformed
+from networkd.ipam.addresses import first_uncovered, subtract_prefixes
 from networkd.tables import network
 
 PREFIXES = array(cidr, unique=False)
@@ -66,8 +66,8 @@ class SubnetPools(Resource):
         "default_quota": Attribute(optional(integer()), None),
         "shared": Attribute(boolean, False, put=False),
         "is_default": Attribute(boolean, False),
-        "address_scope_id": Attribute(optional(nothing_but(None)), None),
-        "ip_version": SHOWN_ONLY,
+        "address_scope_id": Attribute(optional(only_value(None)), None),
+        "ip_version": READ_ONLY,
     }
 
     def routes(self) -> list[Route]:
@@ -76,7 +76,14 @@ class SubnetPools(Resource):
         return [
             *super().routes(),
             Route("PUT", f"{single}/add_prefixes", "add_prefixes", self.add, 200, _any),
-            Route("PUT", f"{single}/remove_prefixes", "remove_prefixes", self.take, 200, _any),
+            Route(
+                "PUT",
+                f"{single}/remove_prefixes",
+                "remove_prefixes",
+                self.remove_prefixes,
+                200,
+                _any,
+            ),
         ]
 
     def visibility_conditions(self, context: RequestContext) -> Conditions:
@@ -109,7 +116,7 @@ class SubnetPools(Resource):
         """Create a subnet pool whose prefix length bounds are valid for its prefixes."""
         del context
         if not values["prefixes"]:
-            raise bad("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
+            raise bad_request("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
         net = ipaddress.ip_network(values["prefixes"][0])
         least = values.get("min_prefixlen")
         most = values.get("max_prefixlen")
@@ -124,11 +131,11 @@ class SubnetPools(Resource):
         }
         row["prefixes"] = subnets.check_prefixes(row)
         if row["is_default"]:
-            await self._only_default(db, row)
+            await self._check_single_default(db, row)
         await rows.insert(db, self.table, row)
         return str(row["id"])
 
-    async def _only_default(self, db: Connection, row: Row) -> None:
+    async def _check_single_default(self, db: Connection, row: Row) -> None:
         table = self.table
         others = (
             table.c.is_default,
@@ -136,7 +143,7 @@ class SubnetPools(Resource):
             table.c.id != row["id"],
         )
         if await rows.count(db, table, *others):
-            raise bad(
+            raise bad_request(
                 "A default subnetpool for this IP family has already been set: "
                 f"IPv{row['ip_version']}"
             )
@@ -154,19 +161,19 @@ class SubnetPools(Resource):
         }
         after = {**row, **columns}
         columns["prefixes"] = subnets.check_prefixes(after)
-        lost = outside(row["prefixes"], columns["prefixes"])
+        lost = first_uncovered(row["prefixes"], columns["prefixes"])
         if lost is not None:
-            raise bad(
+            raise bad_request(
                 f"Illegal update to prefixes: {lost} would no longer be included.",
                 "IllegalSubnetPoolPrefixUpdate",
             )
         if changes.get("is_default"):
-            await self._only_default(db, after)
+            await self._check_single_default(db, after)
         await rows.update(db, self.table, row["id"], columns)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a subnet pool, unless subnets are allocated from it."""
-        if await subnets.nets_of(db, row["id"]):
+        if await subnets.get_pool_subnets(db, row["id"]):
             raise in_use(
                 "SubnetPoolInUse",
                 f"Unable to complete operation on subnet pool {row['id']}. Subnet pool has "
@@ -192,23 +199,23 @@ class SubnetPools(Resource):
         """Add prefixes to a subnet pool."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "add_prefixes", target_of(view))
             check_revision(call, row)
             return await self._change(db, row, [*row["prefixes"], *requested])
 
-    async def take(self, call: ApiRequest) -> dict[str, Any]:
+    async def remove_prefixes(self, call: ApiRequest) -> dict[str, Any]:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
-            row, view = await self.seen(db, call, call.variables["id"])
+            row, view = await self.get_with_view(db, call, call.variables["id"])
             self.permit(call, "remove_prefixes", target_of(view))
             check_revision(call, row)
-            rest = without(row["prefixes"], requested)
-            allocated = await subnets.nets_of(db, row["id"])
-            lost = outside([subnet["cidr"] for subnet in allocated], rest)
+            rest = subtract_prefixes(row["prefixes"], requested)
+            allocated = await subnets.get_pool_subnets(db, row["id"])
+            lost = first_uncovered([subnet["cidr"] for subnet in allocated], rest)
             if lost is not None:
-                raise bad(
+                raise bad_request(
                     f"Illegal update to prefixes: subnet {lost} is allocated from them.",
                     "IllegalSubnetPoolPrefixUpdate",
                 )

@@ -13,11 +13,11 @@ from networkd.api.networks import Networks
 from networkd.api.resource import PROJECT
 from networkd.api.routers import Routers
 from networkd.api.subnets import Subnets
-from networkd.converters import decoded
+from networkd.converters import decode_attributes
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE
 from networkd.db.subnets import POOLS
-from networkd.fault import NetworkFault, bad
+from networkd.fault import NetworkFault, bad_request
 from networkd.service import Service
 from networkd.tables import topology
 
@@ -52,7 +52,7 @@ class Topology:
         if name in {"null", "None", "none"}:
             name = call.identity.project_id
         if not name or not PROJECT.fullmatch(name):
-            raise bad("Invalid project ID.")
+            raise bad_request("Invalid project ID.")
         call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
@@ -64,15 +64,15 @@ class Topology:
         name = self._project(call)
         dry = any(pair == ("fields", "dry-run") for pair in call.query.fields)
         async with self._service.database.write() as db:
-            topology_row = await self._made(db, call, name)
+            topology_row = await self._find_topology(db, call, name)
             if topology_row is None:
                 outside, pools = await self._requirements(db)
                 if dry:
-                    return self._told(name, "dry-run=pass")
+                    return self._render(name, "dry-run=pass")
                 topology_row = await self._create(db, call, name, (outside, pools))
-            return self._told(name, "dry-run=pass" if dry else topology_row["network_id"])
+            return self._render(name, "dry-run=pass" if dry else topology_row["network_id"])
 
-    async def _made(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
+    async def _find_topology(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
         """Return the project's topology row, or None.
 
         If its network has been deleted, the stale topology is removed so that a new one can be
@@ -82,13 +82,13 @@ class Topology:
         if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
             return topology_row
         router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
-        if router is not None and not await routers.legs(db, router["id"], INTERFACE):
+        if router is not None and not await routers.get_interfaces(db, router["id"], INTERFACE):
             await self._routers.delete(db, call, router)
             await self._service.changes.add(db)
         await rows.delete(db, TABLE, TABLE.c.project_id == name)
         return None
 
-    def _told(self, name: str, topology_id: str) -> dict[str, Any]:
+    def _render(self, name: str, topology_id: str) -> dict[str, Any]:
         return {
             "auto_allocated_topology": {"id": topology_id, "project_id": name, "tenant_id": name}
         }
@@ -97,12 +97,12 @@ class Topology:
         outside = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
         pools = await rows.filter_by(db, POOLS, is_default=True, shared=True)
         if not outside:
-            raise self._impossible("No default router:external network")
+            raise self._allocation_failure("No default router:external network")
         if not pools:
-            raise self._impossible("No default subnetpools defined")
+            raise self._allocation_failure("No default subnetpools defined")
         return outside[0], pools
 
-    def _impossible(self, reason: str) -> NetworkFault:
+    def _allocation_failure(self, reason: str) -> NetworkFault:
         return NetworkFault(
             409,
             "AutoAllocationFailure",
@@ -115,7 +115,7 @@ class Topology:
         outside, pools = requirements
 
         def body(kind: Any, **attributes: Any) -> Row:
-            return {**decoded(kind.attributes, attributes, new=True), "project_id": name}
+            return {**decode_attributes(kind.attributes, attributes, new=True), "project_id": name}
 
         network_id = await self._networks.create(db, call, body(self._networks, name=NAME))
         info = {"network_id": outside["id"]}
@@ -157,7 +157,7 @@ class Topology:
                 )
             router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
             if router is not None:
-                for leg in await routers.legs(db, router["id"], INTERFACE):
+                for leg in await routers.get_interfaces(db, router["id"], INTERFACE):
                     await routers.check_removable(
                         db, router, leg, {fixed_ip.subnet_id for fixed_ip in leg.addresses}
                     )

@@ -17,7 +17,7 @@ from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -29,7 +29,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
-from networkd.ipam.addresses import Choice
+from networkd.ipam.addresses import FixedIp
 
 Row = Mapping[str, Any]
 DHCP = "network:dhcp"
@@ -43,7 +43,7 @@ class Rows(NamedTuple):
     networks: Mapping[str, Row]
     subnets: Mapping[str, Row]
     ports: Mapping[str, Row]  # All ports of these networks.
-    addresses: Mapping[str, list[Choice]]  # By port.
+    addresses: Mapping[str, list[FixedIp]]  # By port.
     port_groups: Mapping[str, list[str]]  # By port.
     routers: Mapping[str, Row]  # Routers scheduled to the host.
     floating: Iterable[Row]  # Floating IPs of these routers.
@@ -55,8 +55,8 @@ class Rows(NamedTuple):
     members: Mapping[str, tuple[str, ...]]  # Member addresses, by security group.
     tunnels: Mapping[str, str]  # Tunnel addresses, by host.
     # Hosts with retained ports that the database lacks, by network.
-    keepers: Mapping[str, set[str]]
-    held: frozenset[str]  # Ports and routers that the host is known to have.
+    retaining_hosts: Mapping[str, set[str]]
+    known_ids: frozenset[str]  # Ports and routers that the host is known to have.
 
 
 def compose(host: str, rows: Rows) -> HostState:
@@ -65,16 +65,16 @@ def compose(host: str, rows: Rows) -> HostState:
         "",
         host,
         tuple(_network(host, rows, rows.networks[name]) for name in sorted(rows.networks)),
-        tuple(_router(rows, rows.routers[name]) for name in sorted(_used(rows))),
+        tuple(_router(rows, rows.routers[name]) for name in sorted(_routers_with_ports(rows))),
         tuple(_group(rows, rows.groups[name]) for name in sorted(rows.groups)),
         {name: tuple(sorted(rows.members[name])) for name in sorted(rows.members)},
     )
-    state = msgspec.structs.replace(state, gone=tuple(sorted(rows.held - state.own)))
+    state = msgspec.structs.replace(state, gone=tuple(sorted(rows.known_ids - state.local_ids)))
     digest = hashlib.sha256(msgspec.json.encode(state)).hexdigest()[:32]
     return msgspec.structs.replace(state, version=digest)
 
 
-def _used(rows: Rows) -> set[str]:
+def _routers_with_ports(rows: Rows) -> set[str]:
     """Return the IDs of routers with a port. Other routers need nothing on a host."""
     return rows.routers.keys() & {port["device_id"] for port in rows.ports.values()}
 
@@ -90,7 +90,7 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
         for name in sorted(rows.subnets)
         if rows.subnets[name]["network_id"] == row["id"]
     ]
-    elsewhere = {port["host"] for port in ports} | rows.keepers.get(row["id"], set())
+    elsewhere = {port["host"] for port in ports} | rows.retaining_hosts.get(row["id"], set())
     elsewhere -= {host, ""}
     dhcp_port_ids = [
         port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host
@@ -144,7 +144,7 @@ def _port(rows: Rows, row: Row) -> Port:
         device_id=row["device_id"],
         host=row["host"],
         up=row["admin_state_up"],
-        guarded=row["port_security_enabled"],
+        port_security=row["port_security_enabled"],
         pairs=tuple(
             AllowedPair(pair["mac_address"], pair["ip_address"])
             for pair in row["allowed_address_pairs"]
@@ -156,11 +156,11 @@ def _port(rows: Rows, row: Row) -> Port:
         ),
         hostname=row["dns_name"],
         project_id=row["project_id"],
-        named_us=row["named_us"] if row["dns_name"] else 0,
+        hostname_set_us=row["dns_name_set_us"] if row["dns_name"] else 0,
     )
 
 
-def _leg(rows: Rows, row: Row) -> RouterPort:
+def _router_port(rows: Rows, row: Row) -> RouterPort:
     choices = rows.addresses.get(row["id"], ())
     cidrs = [rows.subnets[fixed_ip.subnet_id]["cidr"] for fixed_ip in choices]
     lengths = [ipaddress.ip_network(cidr).prefixlen for cidr in cidrs]
@@ -191,13 +191,13 @@ def _router(rows: Rows, row: Row) -> Router:
     return Router(
         id=row["id"],
         up=row["admin_state_up"],
-        ports=tuple(_leg(rows, port) for port in legs if port["device_owner"] == INTERFACE),
-        gateway=None if outer is None else _leg(rows, outer),
+        ports=tuple(_router_port(rows, port) for port in legs if port["device_owner"] == INTERFACE),
+        gateway=None if outer is None else _router_port(rows, outer),
         gateway_addresses=tuple(hops),
         translate=row["enable_snat"],
         routes=_routes(row["routes"]),
         floating=tuple(
-            FloatingAddress(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
+            FloatingIp(entry["id"], entry["floating_ip_address"], entry["fixed_ip_address"])
             for entry in sorted(rows.floating, key=lambda candidate: str(candidate["id"]))
             if entry["router_id"] == row["id"] and entry["fixed_ip_address"]
         ),

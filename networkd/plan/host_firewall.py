@@ -25,7 +25,7 @@ NUMBER = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 s
 HEADERS = {4: "ip", 6: "ip6"}
 # Container and VM bridges that other programs' rules protect. Their published ports use DNAT and
 # stay reachable.
-SHELTERED = ("docker*", "br-*", "podman*", "cni*", "virbr*")
+PROTECTED_INTERFACES = ("docker*", "br-*", "podman*", "cni*", "virbr*")
 SETTINGS = {  # Settings of a machine that performs NAT.
     "ipv4/ip_forward": "1",
     # Otherwise an out-of-window TCP segment is not translated back, and the machine answers it with
@@ -39,7 +39,7 @@ def name(host_space: str) -> str:
     return f"{TABLES}{names.mark(host_space)}"
 
 
-def inside(host_space: str) -> str:
+def guest_traffic_match(host_space: str) -> str:
     """Return a match for guest traffic from physical networks that end in the machine."""
     return f'iifname "rs{names.mark(host_space)}*"'
 
@@ -49,9 +49,9 @@ def _set(title: str, kind: str, elements: Iterable[str]) -> str:
     return f"set {title} {{ typeof {kind}; {f'elements = {{ {content} }}; ' if content else ''}}}"
 
 
-def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
+def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
     """Return the sets and chain that restrict each tunnel to its peer hosts."""
-    header = HEADERS[ip_address(ground.tunnel_address).version]
+    header = HEADERS[ip_address(host_config.tunnel_address).version]
     peers = {
         f"{peer} . {link.local} . {link.number:#x}"
         for link, others in tunnels.items()
@@ -59,15 +59,15 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
         if values.version(peer) == values.version(link.local)
     }
     away = (
-        f'iifname != "{values.device(ground.tunnel_device)}" drop'
-        if ground.tunnel_device
+        f'iifname != "{values.device(host_config.tunnel_device)}" drop'
+        if host_config.tunnel_device
         else "fib saddr . iif oif missing drop"
     )
     return [
         _set("numbers", NUMBER, {f"{link.number:#x}" for link in tunnels}),
         _set("peers", f"{header} saddr . {header} daddr . {NUMBER}", peers),
         "chain tunnels {",
-        f"{inside(ground.host_space)} drop",
+        f"{guest_traffic_match(host_config.host_space)} drop",
         away,
         f"{header} saddr . {header} daddr . {NUMBER} @peers accept",
         "drop",
@@ -75,21 +75,23 @@ def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list
     ]
 
 
-def translated(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
+def masqueraded_networks(
+    host_config: HostConfig, addresses: Iterable[frozenset[str]]
+) -> frozenset[str]:
     """Return the IPv4 external networks that the machine masquerades.
 
     They are derived from the machine's addresses on those networks.
     """
     interfaces = (
         (ip_interface(address) for link_addresses in addresses for address in link_addresses)
-        if ground.nat
+        if host_config.nat
         else ()
     )
     return frozenset(str(interface.network) for interface in interfaces if interface.version == 4)
 
 
 def table(
-    ground: HostConfig,
+    host_config: HostConfig,
     links: Mapping[str, Link],
     floods: Mapping[str, frozenset[str]],
     nat: Iterable[str] = (),
@@ -102,19 +104,22 @@ def table(
     Raises:
         ValueError: An address or device name is invalid.
     """
-    guests = inside(ground.host_space)
+    guests = guest_traffic_match(host_config.host_space)
     tunnels = {link: floods[link.name] for link in links.values() if link.kind == VXLAN}
-    lines = _tunnels(ground, tunnels) if tunnels else []
+    lines = _tunnels(host_config, tunnels) if tunnels else []
     lines += [
         "chain arriving { type filter hook prerouting priority -300; policy accept;",
         f"{guests} ip6 saddr {{ ::, fe80::/10 }} accept",
         f"{guests} fib saddr . iif oif missing drop",
         "}",
         "chain entering { type filter hook input priority -10; policy accept;",
-        *(f"{guests} tcp dport {int(low)}-{int(high)} drop" for low, high in ground.closed),
+        *(
+            f"{guests} tcp dport {int(low)}-{int(high)} drop"
+            for low, high in host_config.closed_ports
+        ),
     ]
     if tunnels:
-        lines.append(f"udp dport {int(ground.tunnel_port)} {NUMBER} @numbers goto tunnels")
+        lines.append(f"udp dport {int(host_config.tunnel_port)} {NUMBER} @numbers goto tunnels")
     lines.append("}")
     if outward := sorted(map(values.cidr, nat)):
         inner = nft_operand(outward)
@@ -125,8 +130,8 @@ def table(
             "chain passing { type filter hook forward priority -10; policy accept;",
             *(
                 f'ip saddr {inner} ct state new ct status ! dnat oifname "{pattern}" drop'
-                for pattern in SHELTERED
+                for pattern in PROTECTED_INTERFACES
             ),
             "}",
         ]
-    return Table(FAMILY, name(ground.host_space), "\n".join(lines))
+    return Table(FAMILY, name(host_config.host_space), "\n".join(lines))

@@ -29,45 +29,47 @@ from networkd.plan import (
 )
 from networkd.plan import nat as translation
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Plan, Service, Space, Table
+from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Namespace, Plan, Service, Table
 
-Thing = TypeVar("Thing", Network, Router)
+Item = TypeVar("Item", Network, Router)
 Part = TypeVar("Part")
-WRONG = (ValueError, KeyError)
+INVALID_INPUT_ERRORS = (ValueError, KeyError)
 
 
 class Draft:
     """A plan under construction."""
 
-    def __init__(self, state: HostState, ground: HostConfig) -> None:
-        self.state, self.ground = state, ground
-        self.host = ground.host_space
+    def __init__(self, state: HostState, host_config: HostConfig) -> None:
+        self.state, self.host_config = state, host_config
+        self.host = host_config.host_space
         self.faults: dict[str, str] = {}
         self.networks: dict[str, Network] = {}
         self.links: dict[str, Link] = {}
         self.floods: dict[str, frozenset[str]] = {}
         self.machine_links: dict[str, Link] = {}
         self.machine_addresses: dict[str, frozenset[str]] = {}
-        self.spaces: dict[str, Space] = {}
+        self.spaces: dict[str, Namespace] = {}
         self.services: dict[str, Service] = {}
         self.listeners: dict[str, Listener] = {}
         self.guests: dict[str, Port] = {}
-        self.legs: dict[str, tuple[str, str]] = {}  # Project and network, by router port ID.
+        self.router_ports: dict[
+            str, tuple[str, str]
+        ] = {}  # Project and network, by router port ID.
         self.ports: dict[str, tuple[str, str]] = {}
         self.routers: dict[str, str] = {}
         self.translations: dict[str, Router] = {}
         self.holders: dict[str, frozenset[tuple[str, str]]] = {}
 
-    def add(self, make: Callable[[Thing], None], resource: Thing, before: Thing | None) -> None:
+    def add(self, make: Callable[[Item], None], resource: Item, before: Item | None) -> None:
         """Plan a network or router, falling back to `before` if the new one is invalid."""
         try:
             make(resource)
-        except WRONG as error:
+        except INVALID_INPUT_ERRORS as error:
             self.faults[resource.id] = str(error)
             if before is not None and before != resource:
                 self.add(make, before, None)
 
-    def sound(
+    def valid_parts(
         self, parts: Iterable[Part], check: Callable[[Part], object], owner: str = ""
     ) -> tuple[Part, ...]:
         """Return the valid parts, and record errors under `owner` or each part's ID."""
@@ -75,7 +77,7 @@ class Draft:
         for part in parts:
             try:
                 check(part)
-            except WRONG as error:
+            except INVALID_INPUT_ERRORS as error:
                 self.faults[owner or getattr(part, "id", "")] = str(error)
             else:
                 valid.append(part)
@@ -83,15 +85,15 @@ class Draft:
 
     def add_network(self, desired: Network) -> None:
         """Plan a network's bridge, uplinks, guests and DHCP. Bad values raise ValueError."""
-        subnets = self.sound(desired.subnets, dhcp.check)
+        subnets = self.valid_parts(desired.subnets, dhcp.check)
         net = msgspec.structs.replace(desired, subnets=subnets)
         links = [network.bridge(net)]
-        tunnel = network.tunnel(net, self.ground)
-        outlet = network.outlet(net, self.ground)
-        space = network.service_space(net, self.ground)
+        tunnel = network.tunnel(net, self.host_config)
+        outlet = network.uplink(net, self.host_config)
+        space = network.service_namespace(net, self.host_config)
         service = None
-        if space is not None and dhcp.served(net):
-            service = dhcp.service(net, space.name, self.ground.name_servers)
+        if space is not None and dhcp.served_subnets(net):
+            service = dhcp.service(net, space.name, self.host_config.name_servers)
         if tunnel is not None:
             links.append(tunnel[0])
             self.floods[tunnel[0].name] = tunnel[1]
@@ -111,21 +113,25 @@ class Draft:
             if is_guest(port, self.state.host):
                 self.add_guest(net, port)
 
-    def add_service_space(self, net: Network, space: Space) -> None:
+    def add_service_space(self, net: Network, space: Namespace) -> None:
         """Plan the namespace for a network's DHCP and metadata."""
         port = network.dhcp_port(net)
         assert port is not None
-        link = network.leg(net, port.id, port.id, up=port.up)
+        link = network.bridge_veth(net, port.id, port.id, up=port.up)
         self.links[link.name] = link
         self.spaces[space.name] = space
-        self.listeners[port.id] = Listener(space.name, names.inner(port.id), net.id)
-        self.ports[port.id] = (space.name, names.inner(port.id))
+        self.listeners[port.id] = Listener(space.name, names.namespace_veth(port.id), net.id)
+        self.ports[port.id] = (space.name, names.namespace_veth(port.id))
 
     def add_guest(self, net: Network, port: Port) -> None:
         """Plan a guest's tap if its rules are valid, otherwise record a fault."""
         try:
             link = network.tap(net, port)
-            (port_security.sending if port.guarded else port_security.unguarded)(1, port)
+            (
+                port_security.egress_chains
+                if port.port_security
+                else port_security.unsecured_port_chains
+            )(1, port)
         except ValueError as error:
             self.faults[port.id] = str(error)
             return
@@ -138,22 +144,22 @@ class Draft:
         """Plan a router's namespace and ports. Bad values raise ValueError."""
         valid_router = msgspec.structs.replace(
             desired,
-            forwardings=self.sound(desired.forwardings, translation.forwarding_rule),
-            floating=self.sound(desired.floating, translation.pair),
-            routes=self.sound(desired.routes, router.check, desired.id),
+            forwardings=self.valid_parts(desired.forwardings, translation.forwarding_rule),
+            floating=self.valid_parts(desired.floating, translation.pair),
+            routes=self.valid_parts(desired.routes, router.check, desired.id),
         )
-        space = router.space(valid_router, self.networks, self.ground)
+        space = router.namespace(valid_router, self.networks, self.host_config)
         links = router.host_links(valid_router, self.networks)
         service = router_advertisements.service(valid_router, self.networks, space.name)
         self.links |= links
         self.spaces[space.name] = space
         if service is not None:
             self.services[service.id] = service
-        for leg in router.legs(valid_router):
+        for leg in router.all_ports(valid_router):
             if leg.network_id in self.networks:
-                self.legs[leg.port_id] = (valid_router.project_id, leg.network_id)
+                self.router_ports[leg.port_id] = (valid_router.project_id, leg.network_id)
         for leg in valid_router.ports:
-            device = names.inner(leg.port_id)
+            device = names.namespace_veth(leg.port_id)
             if valid_router.up and device in space.links:
                 self.listeners[leg.port_id] = Listener(space.name, device, leg.network_id)
         self.routers[valid_router.id] = space.name
@@ -166,26 +172,30 @@ class Draft:
             for address in port.addresses
         )
         if valid_router.up:
-            attached = [leg for leg in router.legs(valid_router) if leg.network_id in self.networks]
-            self.ports |= {leg.port_id: (space.name, names.inner(leg.port_id)) for leg in attached}
+            attached = [
+                leg for leg in router.all_ports(valid_router) if leg.network_id in self.networks
+            ]
+            self.ports |= {
+                leg.port_id: (space.name, names.namespace_veth(leg.port_id)) for leg in attached
+            }
 
     def numbers(self) -> dict[str, int]:
         """Return the mark numbers of guest and router ports, or raise ValueError."""
-        return names.numbered([*self.guests, *self.legs])
+        return names.assign_numbers([*self.guests, *self.router_ports])
 
     def tables(self) -> tuple[Table, ...]:
         """Return the nftables tables of the host's namespace, or raise ValueError."""
         numbers = self.numbers()
-        zones = names.numbered(names.bridge(network_id) for network_id in self.networks)
-        guarded = {key: port for key, port in self.guests.items() if port.guarded}
+        zones = names.assign_numbers(names.bridge(network_id) for network_id in self.networks)
+        guarded = {key: port for key, port in self.guests.items() if port.port_security}
         members = {
-            values.identifier(key): usable(addresses)
+            values.identifier(key): valid_cidrs(addresses)
             for key, addresses in self.state.members.items()
         }
         served = [
             net
             for net in self.networks.values()
-            if names.vxlan(net.id) in self.links and dhcp.served(net)
+            if names.vxlan(net.id) in self.links and dhcp.served_subnets(net)
         ]
         nodes = {device.local for device in self.links.values() if device.local}.union(
             *self.floods.values()
@@ -200,17 +210,21 @@ class Draft:
                 self.guests,
                 numbers,
                 served,
-                port_security.Tunnels(frozenset(nodes), self.ground.tunnel_port, widths),
-                self.legs,
+                port_security.Tunnels(frozenset(nodes), self.host_config.tunnel_port, widths),
+                self.router_ports,
                 exits,
             ),
-            groups.table(guarded, numbers, self.good_groups(members), members, zones),
+            groups.table(guarded, numbers, self.valid_groups(members), members, zones),
             conntrack_limits.table(
-                self.guests, numbers, self.networks.values(), self.ground.tracked_max, self.legs
+                self.guests,
+                numbers,
+                self.networks.values(),
+                self.host_config.conntrack_max,
+                self.router_ports,
             ),
         )
 
-    def good_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
+    def valid_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
         """Return the security groups with only their valid rules, recording faults."""
         valid_groups: dict[str, Group] = {}
         for group in self.state.groups:
@@ -218,7 +232,7 @@ class Draft:
             for rule in group.rules:
                 try:
                     groups.match(rule, members)
-                except WRONG as error:
+                except INVALID_INPUT_ERRORS as error:
                     self.faults[group.id] = str(error)
                 else:
                     rules.append(rule)
@@ -228,7 +242,7 @@ class Draft:
         return valid_groups
 
 
-def usable(addresses: Iterable[str]) -> list[str]:
+def valid_cidrs(addresses: Iterable[str]) -> list[str]:
     """Return the valid addresses and networks as CIDRs, dropping the rest."""
     cidrs = []
     for address in addresses:
@@ -241,34 +255,34 @@ def usable(addresses: Iterable[str]) -> list[str]:
 
 def plan(
     state: HostState,
-    ground: HostConfig,
+    host_config: HostConfig,
     before: Mapping[str, Network | Router] = MappingProxyType({}),
 ) -> Plan:
     """Return the complete plan for a host.
 
     `before` holds the networks and routers of the previous plan (`Plan.things`).
     """
-    draft = Draft(state, ground)
+    draft = Draft(state, host_config)
     for net in sorted(state.networks, key=lambda network: network.id):
         was = before.get(net.id)
         draft.add(draft.add_network, net, was if isinstance(was, Network) else None)
     for desired_router in sorted(state.routers, key=lambda candidate: candidate.id):
         was = before.get(desired_router.id)
         draft.add(draft.add_router, desired_router, was if isinstance(was, Router) else None)
-    host = Space(
+    host = Namespace(
         draft.host,
         links=draft.links,
         floods=draft.floods,
         settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
         tables=draft.tables(),
     )
-    nat = host_firewall.translated(ground, draft.machine_addresses.values())
-    machine = Space(
+    nat = host_firewall.masqueraded_networks(host_config, draft.machine_addresses.values())
+    machine = Namespace(
         MACHINE,
         links=draft.machine_links,
         addresses=draft.machine_addresses,
         settings=host_firewall.SETTINGS if nat else {},
-        tables=(host_firewall.table(ground, draft.links, draft.floods, nat),),
+        tables=(host_firewall.table(host_config, draft.links, draft.floods, nat),),
     )
     return Plan(
         state.version,

@@ -14,7 +14,7 @@ import pytest
 from authd import settings
 from authd.identity.password import WORKERS, Hasher
 from authd.login.fair_queue import WAITING_MAX, FairQueue
-from authd.login.known_addresses import KnownAddresses, LoginSource, asker_of
+from authd.login.known_addresses import KnownAddresses, LoginSource, login_source_of
 from authd.login.passcodes import TRIES, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
@@ -216,7 +216,7 @@ class Crowd:
         self.tasks: list[asyncio.Task[None]] = []
 
     async def _visit(self, login_source: LoginSource, familiar: bool) -> None:
-        async with self.turns.turn(login_source, familiar=familiar):
+        async with self.turns.slot(login_source, familiar=familiar):
             self.served.append(login_source.name)
             await self.done.acquire()
 
@@ -240,7 +240,7 @@ def test_ipv6_network_counts_as_one_source() -> None:
         ("fe80::1%eth0", "fe80::/64"),
         ("local", "local"),
     ):
-        assert asker_of(address, "ada") == LoginSource(source, "ada")
+        assert login_source_of(address, "ada") == LoginSource(source, "ada")
 
 
 def test_a_flood_delays_others_by_one_turn() -> None:
@@ -271,7 +271,7 @@ def test_flooding_address_is_rejected_except_for_known_users() -> None:
         for number in range(WAITING_MAX + 1):
             await crowd.come("flood", f"guess{number}")
         with pytest.raises(Fault) as refused:
-            async with crowd.turns.turn(LoginSource("flood", "one more"), familiar=False):
+            async with crowd.turns.slot(LoginSource("flood", "one more"), familiar=False):
                 pass
         assert (refused.value.status, refused.value.headers) == (429, (("Retry-After", "1"),))
         await crowd.come("flood", "customer", familiar=True)

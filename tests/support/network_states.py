@@ -10,7 +10,7 @@ from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     HostState,
@@ -91,7 +91,7 @@ def ports(draw: Any, net: int, number: int) -> Port:
         draw(st.sampled_from(["compute:nova", "compute:nova", ""])),
         host=draw(st.sampled_from([HOST, HOST, "there"])),
         up=draw(st.sampled_from([True, True, False])),
-        guarded=draw(st.sampled_from([True, True, False])),
+        port_security=draw(st.sampled_from([True, True, False])),
         pairs=tuple(draw(st.lists(pairs, max_size=2))),
         groups=tuple(draw(st.lists(st.sampled_from(GROUPS), max_size=3))),
         options=tuple(draw(st.lists(options, max_size=1))),
@@ -173,7 +173,7 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
         translate=draw(st.booleans()),
         routes=tuple(draw(st.lists(st.sampled_from(ROUTES), max_size=3, unique=True))),
         floating=tuple(
-            FloatingAddress(uuid(10, index), f"203.0.113.{100 + index}", f"10.0.0.{20 + index}")
+            FloatingIp(uuid(10, index), f"203.0.113.{100 + index}", f"10.0.0.{20 + index}")
             for index in range(draw(st.integers(0, 3)))
         ),
         forwardings=(

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.rows import Row
-from networkd.agent.state_file import Memory
+from networkd.agent.state_file import StateFile
 from networkd.contract import HostState
 from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
@@ -64,13 +64,13 @@ class Agent:
         self._host = host
 
     def look(self) -> HostState:
-        memory = Memory(self._path)
+        memory = StateFile(self._path)
         state = memory.complete(self._site.state(self._host))
         ports, routers = (
             sorted(plan(state, GROUND).ports),
             [router.id for router in state.routers],
         )
-        retained = msgspec.to_builtins(memory.kept)
+        retained = msgspec.to_builtins(memory.retained)
         done = {"version": state.version, "ports": ports, "routers": routers, "kept": retained}
         self._site.report(self._host, **done)
         return state
@@ -139,7 +139,9 @@ def test_resources_of_retained_guest_are_not_reallocated(
 
 
 def sent_ids(site: NetworkHarness, host: str) -> set[str]:
-    return {row["thing_id"] for row in copied(site)[tables.told.name] if row["host"] == host}
+    return {
+        row["resource_id"] for row in copied(site)[tables.sent_state.name] if row["host"] == host
+    }
 
 
 def ids(resource_ids: Iterable[str] | None) -> list[str]:
@@ -183,7 +185,7 @@ def test_report_during_state_delivery_drops_no_sent_record(
             hearing = asyncio.create_task(site.acall("GET", "//host/node1", who="cloud:service"))
             while not site.database._writing._waiting:
                 await asyncio.sleep(0)
-            last = site.service.told.last("node1", before)
+            last = site.service.sent_versions.last("node1", before)
         await hearing
         return last
 

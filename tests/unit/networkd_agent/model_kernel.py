@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 import msgspec
 
 from networkd.plan import step as steps_of
-from networkd.plan.diff import NOTHING, ObservedNamespace, steps
+from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, steps
 from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 
@@ -15,7 +15,7 @@ class Space:
     """A model of one network namespace."""
 
     def __init__(self) -> None:
-        self.links: dict[str, Link] = dict(NOTHING.links)
+        self.links: dict[str, Link] = dict(EMPTY_NAMESPACE.links)
         self.addresses: dict[str, set[str]] = {}
         self.paths: set[Path] = set()
         self.floods: dict[str, set[str]] = {}
@@ -34,7 +34,7 @@ class ModelKernel:
         self.pairs: list[tuple[tuple[str, str], tuple[str, str]]] = []
         self.done: list[steps_of.Step] = []
 
-    def see(self, name: str) -> ObservedNamespace | None:
+    def observe(self, name: str) -> ObservedNamespace | None:
         space = self.spaces.get(name)
         if space is None:
             return None
@@ -58,7 +58,7 @@ class ModelKernel:
         making: list[steps_of.Step] = []
         wiring: list[steps_of.Step] = []
         for space in plan.spaces.values():
-            creation_steps, wired = steps(space, self.see(space.name), plan.host_space)
+            creation_steps, wired = steps(space, self.observe(space.name), plan.host_space)
             making += creation_steps
             wiring += wired
         for step in (*making, *wiring):
@@ -85,7 +85,7 @@ class ModelKernel:
 
     def perform(self, step: steps_of.Step) -> None:
         self.done.append(step)
-        if isinstance(step, steps_of.AddSpace):
+        if isinstance(step, steps_of.AddNamespace):
             assert step.space not in self.spaces
             self.spaces[step.space] = Space()
             return

@@ -12,7 +12,7 @@ import pytest
 from networkd.contract import (
     Address,
     AllowedPair,
-    FloatingAddress,
+    FloatingIp,
     Forwarding,
     Group,
     Network,
@@ -49,7 +49,7 @@ def test_tap_without_rules_drops_everything() -> None:
     text = port_security.table({PORT.id: PORT}, {PORT.id: 7}, []).text
     assert 'iifname vmap @senders\n  iifname "tap*" drop' in text
     assert f'"tap{PORT.id[:11]}" : jump p_7' in text
-    free = Port(PORT.id, PORT.network_id, MAC, guarded=False)
+    free = Port(PORT.id, PORT.network_id, MAC, port_security=False)
     text = port_security.table({PORT.id: free}, {PORT.id: 7}, []).text
     assert f'"tap{PORT.id[:11]}" : goto u_7' in text
     assert "meta mark set 0x00070000 update @k_7 { ether saddr } accept\ndrop\n}" in text
@@ -148,7 +148,7 @@ def test_replies_match_the_rule_that_allowed_the_connection(rule: Rule, found: l
 
     An ICMP error belongs to its connection, regardless of the sender.
     """
-    assert groups.answers(rule, {GROUP: ["10.0.0.5"]}) == found
+    assert groups.return_traffic_matches(rule, {GROUP: ["10.0.0.5"]}) == found
 
 
 def test_only_stateful_groups_allow_replies() -> None:
@@ -215,8 +215,8 @@ def test_router_without_snat_allows_inbound_connections() -> None:
     """Routed networks use enable_snat=false, and floating IPs still work there."""
     gateway = RouterPort(uuid(9, 1), uuid(1, 9), MAC, (("203.0.113.10", 24),))
     floating = (
-        FloatingAddress("b", "203.0.113.51", "10.0.0.5"),
-        FloatingAddress("a", "203.0.113.50", "10.0.0.5"),
+        FloatingIp("b", "203.0.113.51", "10.0.0.5"),
+        FloatingIp("a", "203.0.113.50", "10.0.0.5"),
     )
     router = Router(uuid(4, 1), gateway=gateway, translate=False, floating=floating)
     text = nat.table(router).text
