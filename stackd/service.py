@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
 from core.api.app import uuid_text
@@ -24,6 +24,7 @@ from core.sql.fair_lock import ASKER
 from stackd.containers import Containers
 
 T = TypeVar("T")
+Args = TypeVarTuple("Args")
 # Returns a user's roles in a project.
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]
 # Runs an IAM action with parameters for a project's user. Raises NotFound or Refused.
@@ -48,7 +49,7 @@ class Service:
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
 
-    async def offload(self, work: Callable[..., T], *args: Any) -> T:
+    async def offload(self, work: Callable[[*Args], T], *args: *Args) -> T:
         """Run template processing in a thread, one call per project at a time.
 
         Processing can take seconds, and the small thread pool also verifies passwords.

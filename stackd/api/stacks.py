@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -58,7 +57,6 @@ from stackd.validation.nested import check_all
 from stackd.validation.outline import NOBODY, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
-T = TypeVar("T")
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
 GIVEN = ObjectSchema(
@@ -165,7 +163,7 @@ class Stacks:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Validate and store a new stack, then start creating or adopting it."""
         try:
-            body, adopted_resources = await self._offload(abandon_adopt.received, call.body)
+            body, adopted_resources = await self._service.offload(abandon_adopt.received, call.body)
         except TemplateFault as error:
             raise invalid(error) from None
         row, _ = await self._asked(call, body)
@@ -177,9 +175,6 @@ class Stacks:
         self._service.wake()
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
-
-    async def _offload(self, work: Callable[..., T], *arguments: Any) -> T:
-        return await self._service.offload(work, *arguments)
 
     async def _wanted(
         self, call: ApiRequest, body: Row, former: StackDefinition | None = None
@@ -213,7 +208,7 @@ class Stacks:
         self, call: ApiRequest, definition: StackDefinition, design: ResolvedTemplate
     ) -> Row:
         """Return the definition to store. Authors of imported values count as contributors."""
-        stored: Row = await self._offload(noted, definition, design)
+        stored: Row = await self._service.offload(noted, definition, design)
         if stored["admins"] and stored["imports"]:
             project_id = call.variables["project_id"]
             parts = await exports.givers_of(self._service, project_id, list(stored["imports"]))
@@ -245,7 +240,7 @@ class Stacks:
         try:
             definition = await self._wanted(call, body)
             row["wanted"] = msgspec.to_builtins(definition)
-            design = await self._offload(checked, self._service, row)
+            design = await self._service.offload(checked, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), design
             )
@@ -258,12 +253,14 @@ class Stacks:
         """Return the stack and resources that a create request would produce."""
         row, design = await self._asked(call, call.body)
         try:
-            resource_previews = await self._offload(outline, self._service, row, design)
+            resource_previews = await self._service.offload(outline, self._service, row, design)
         except TemplateFault as error:
             raise invalid(error) from None
-        document = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
-        secrets = await self._offload(secrets_of, stacks.load_definition(row["wanted"]))
-        resource_previews = await self._offload(
+        document = await self._service.offload(
+            view.full, call, {**row, "id": NOBODY}, design, NOTHING
+        )
+        secrets = await self._service.offload(secrets_of, stacks.load_definition(row["wanted"]))
+        resource_previews = await self._service.offload(
             view.masked, {"wanted": {"secrets": secrets}}, resource_previews
         )
         return {"stack": {**document, "resources": resource_previews}}
@@ -271,11 +268,11 @@ class Stacks:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a stack with its parameters and outputs."""
         row, is_withheld = await self._given(call)
-        design = await self._offload(view.designed, row)
+        design = await self._service.offload(view.designed, row)
         stack_outputs = NOTHING
         if design is not None and not row["deleted_us"]:
             stack_outputs = await self._outputs(call, row, design)
-        document = await self._offload(view.full, call, row, design, stack_outputs)
+        document = await self._service.offload(view.full, call, row, design, stack_outputs)
         if is_withheld and design is not None:
             document["parameters"] |= hidden_parameters.withheld(design.parameters)
         return {"stack": document}
@@ -287,8 +284,8 @@ class Stacks:
         stored = row["wanted"]
         if SOURCES & body.keys() and is_closed(stored, call.identity, row["project_id"]):
             # A member's template could output the hidden values.
-            stored = await self._offload(
-                view.masked, row, await self._offload(hidden_parameters.lent, stored)
+            stored = await self._service.offload(
+                view.masked, row, await self._service.offload(hidden_parameters.lent, stored)
             )
         former = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
@@ -303,8 +300,8 @@ class Stacks:
             left = row["wanted"] if patch and is_same else restore.stopped(row["wanted"])
             requested = msgspec.structs.replace(requested, restoring=restore.of(left))
             updated_row = {**row, "wanted": msgspec.to_builtins(requested)}
-            design = await self._offload(checked, self._service, updated_row)
-            if (before := await self._offload(view.designed, row)) is not None:
+            design = await self._service.offload(checked, self._service, updated_row)
+            if (before := await self._service.offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
             task = ResourceContext(
                 self._service,
@@ -315,11 +312,11 @@ class Stacks:
             await custom_constraints.check(task, design, before.parameters if before else None)
             design.reset_budget(design.evaluate)
             # Called only to raise on unsupported changes.
-            await self._offload(preview.changes, design, resource_rows)
-            exported = await self._offload(design.exported)
+            await self._service.offload(preview.changes, design, resource_rows)
+            exported = await self._service.offload(design.exported)
             return _Change(await self._noted(call, requested, design), exported)
         except TemplateFault as error:
-            raise await self._offload(masked_error, call, row, error) from None
+            raise await self._service.offload(masked_error, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """Return the effect of an update on each resource.
@@ -341,11 +338,13 @@ class Stacks:
             updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
-            raise await self._offload(masked_error, call, row, error) from None
-        resource_changes = await self._offload(view.changes, *top_level)
+            raise await self._service.offload(masked_error, call, row, error) from None
+        resource_changes = await self._service.offload(view.changes, *top_level)
         for inner, changes in within if call.query.flag("show_nested") else ():
             location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-            for change_type, entries in (await self._offload(view.changes, inner, changes)).items():
+            for change_type, entries in (
+                await self._service.offload(view.changes, inner, changes)
+            ).items():
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
             if "properties" in entry:
@@ -365,7 +364,7 @@ class Stacks:
             updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
-            raise await self._offload(masked_error, call, row, error) from None
+            raise await self._service.offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
             is_changed = check_change(row)
@@ -439,7 +438,7 @@ class Stacks:
             row = await find_stack(db, call)
             exported = await abandon_adopt.export_stack(db, row)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        exported = await self._offload(visible_export, call, row, exported)
+        exported = await self._service.offload(visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
         return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
 
@@ -455,14 +454,14 @@ class Stacks:
             await exports.check_free(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
-        return await self._offload(visible_export, call, row, exported)
+        return await self._service.offload(visible_export, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
         """Return the stack's template."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
             raw_template = await hidden_parameters.template(db, call, row)
-        return await self._offload(view.masked, row, raw_template)
+        return await self._service.offload(view.masked, row, raw_template)
 
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack's environment with hidden values masked.
@@ -472,7 +471,7 @@ class Stacks:
         """
         row, is_withheld = await self._given(call)
         document = dict(row["wanted"]["environment"])
-        design = await self._offload(view.designed, row)
+        design = await self._service.offload(view.designed, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if design is not None and not is_withheld:
             others = (
@@ -481,20 +480,20 @@ class Stacks:
             if is_closed(row["wanted"], call.identity, row["project_id"]):
                 others = {
                     *others,
-                    *await self._offload(hidden_parameters.hidden_within, row["wanted"]),
+                    *await self._service.offload(hidden_parameters.hidden_within, row["wanted"]),
                 }
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
             document[part] = {
                 name: HIDDEN if name in hidden else value for name, value in document[part].items()
             }
-        return {"event_sinks": [], **await self._offload(view.masked, row, document)}
+        return {"event_sinks": [], **await self._service.offload(view.masked, row, document)}
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
         files = dict((await self._row(call))["wanted"]["files"])
         if hidden_parameters.only_reads(call):
-            return await self._offload(hidden_parameters.files_without_defaults, files)
+            return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
 
     async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
@@ -509,7 +508,7 @@ class Stacks:
 
     async def _told(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
-        design = await self._offload(stacks.design_of, row)
+        design = await self._service.offload(stacks.design_of, row)
         return design, await self._outputs(call, row, design)
 
     async def _outputs(
@@ -520,12 +519,14 @@ class Stacks:
         async with self._database.read() as db:
             resource_rows = await stacks.resources_of(db, row["id"])
         resource_rows = await with_consoles(self._service, call, design, resource_rows)
-        stack_outputs = await self._offload(stacks.outputs_of, design, resource_rows)
+        stack_outputs = await self._service.offload(stacks.outputs_of, design, resource_rows)
         if hidden_parameters.only_reads(call) or is_closed(
             row["wanted"], call.identity, row["project_id"]
         ):
             # A nested template's author cannot know which values the parent stack hides.
-            values = await self._offload(view.masked, row, list(stack_outputs.values.values()))
+            values = await self._service.offload(
+                view.masked, row, list(stack_outputs.values.values())
+            )
             return stack_outputs._replace(
                 values=dict(zip(stack_outputs.values, values, strict=True))
             )

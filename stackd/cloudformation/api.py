@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 import sqlalchemy as sa
@@ -46,7 +46,6 @@ GIVEN = {"StackName", "Parameters", "Tags", *TEMPLATE}
 ACKNOWLEDGED = {"Capabilities", "ClientRequestToken"}
 FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # Maps OnFailure to `disable_rollback`.
 
-T = TypeVar("T")
 Given = dict[str, Any]
 Handler = Callable[[ApiRequest, Given], Awaitable[Mapping[str, Any] | None]]
 
@@ -164,9 +163,6 @@ class CloudFormation:
         rendered = None if result is None else await render_outputs(self._service, call, result)
         return ApiResponse(answer(NAMESPACE, action, rendered, call.request_id), headers=(XML,))
 
-    async def _offload(self, work: Callable[..., T], *arguments: Any) -> T:
-        return await self._service.offload(work, *arguments)
-
     async def _fetched(self, call: ApiRequest, url: str) -> str:
         """Fetch a template from an object in the caller's project.
 
@@ -277,7 +273,7 @@ class CloudFormation:
         async with self._database.read() as db:
             row = await self._stack(db, call, params.get("StackName"))
         body = self._request(params, _lent(call, row))
-        if await self._offload(_is_same, row, body):
+        if await self._service.offload(_is_same, row, body):
             raise invalid(NO_UPDATE)
         if "DisableRollback" in params:
             body["disable_rollback"] = _is_true(params["DisableRollback"])
@@ -336,12 +332,14 @@ class CloudFormation:
                 return None
             resource_rows = await stacks.resources_of(db, stack_id)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        description = await self._offload(_describe_stack, row, resource_rows, self._region)
+        description = await self._service.offload(_describe_stack, row, resource_rows, self._region)
         if is_withheld and "Parameters" in description:
             for entry in description["Parameters"]:
                 entry["ParameterValue"] = view.HIDDEN
             for entry in description["Outputs"]:
-                entry["OutputValue"] = await self._offload(masked, row, entry["OutputValue"])
+                entry["OutputValue"] = await self._service.offload(
+                    masked, row, entry["OutputValue"]
+                )
         return description
 
     async def list_stacks(self, call: ApiRequest, params: Given) -> Given:
@@ -447,9 +445,9 @@ class CloudFormation:
             elif stack_id is None:
                 raise invalid("StackName is missing")
         if not params.get("ChangeSetName"):
-            body = await self._offload(masked, row, body)
+            body = await self._service.offload(masked, row, body)
         elif hidden_parameters.only_reads(call):
-            raw = await self._offload(loaded, body) if isinstance(body, str) else body
+            raw = await self._service.offload(loaded, body) if isinstance(body, str) else body
             body = (
                 body
                 if (without_defaults := hidden_parameters.without_defaults(raw)) == raw
@@ -471,8 +469,8 @@ class CloudFormation:
                     raise QueryFault("AccessDenied", text, 403)
             raw = row["wanted"]["template"]
         else:
-            raw = await self._offload(loaded, str(self._request(params, None)["template"]))
-        template = await self._offload(parsed, raw)
+            raw = await self._service.offload(loaded, str(self._request(params, None)["template"]))
+        template = await self._service.offload(parsed, raw)
         return {
             "Parameters": view.declared(raw, template),
             "Description": template.description or None,
@@ -488,8 +486,8 @@ class CloudFormation:
         # The response has no field for warnings, so they become errors.
         if warnings := judged.get("Warnings"):
             raise invalid(warnings[0])
-        raw = await self._offload(loaded, str(template))
-        parsed_template = await self._offload(parsed, raw)
+        raw = await self._service.offload(loaded, str(template))
+        parsed_template = await self._service.offload(parsed, raw)
         names = ("ParameterKey", "DefaultValue", "NoEcho", "Description")
         parameters = [
             {name: parameter[name] for name in names}
@@ -549,7 +547,7 @@ class CloudFormation:
         parts = [body["admins"]] if "admins" in body else []
         body["admins"] = givers(call.identity, call.identity.project_id, *parts)
         body["hiders"] = givers(call.identity, call.identity.project_id)
-        definition = await self._offload(received, body)
+        definition = await self._service.offload(received, body)
         if row is None:
             preview_body, project_id = (
                 {**body, "stack_name": params["StackName"]},
@@ -559,7 +557,7 @@ class CloudFormation:
             with_imports = await exports.with_imports_and_region(
                 self._service, project_id, definition
             )
-            changes = await self._offload(
+            changes = await self._service.offload(
                 _first_changes, project_id, params["StackName"], with_imports
             )
         else:
@@ -567,7 +565,7 @@ class CloudFormation:
             changes = view.changes(
                 (await self._call_orchestration(call, "PUT", path, body))["resource_changes"]
             )
-            if not changes and not await self._offload(_is_same, row, body):
+            if not changes and not await self._service.offload(_is_same, row, body):
                 changes = [{"Type": "Resource"}]  # Only the outputs change.
         about = {"kind": kind, "description": str(params.get("Description") or "")}
         async with self._database.write() as db:
@@ -635,9 +633,9 @@ class CloudFormation:
     async def describe_change_set(self, call: ApiRequest, params: Given) -> Given:
         """Handle DescribeChangeSet."""
         row, owner = await self._change_set(call, params)
-        definition = msgspec.to_builtins(await self._offload(received, row["request"]))
+        definition = msgspec.to_builtins(await self._service.offload(received, row["request"]))
         updated_row = {**owner, "wanted": {**owner["wanted"], **definition, "imports": {}}}
-        design = await self._offload(designed, updated_row)
+        design = await self._service.offload(designed, updated_row)
         return {
             **view.change_set(owner, row, self._region),
             "Parameters": [] if design is None else view.parameters(design),

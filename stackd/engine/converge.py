@@ -150,7 +150,7 @@ class ConvergePass(ReconcilePass):
     # -- Create and update ------------------------------------------------------------------------
 
     async def _converge(self, resource_rows: list[Row]) -> None:
-        design = await self.offload(stacks.design_of, self._stack)
+        design = await self._service.offload(stacks.design_of, self._stack)
         revision = self._stack["revision"]
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
         for row in resource_rows:
@@ -308,12 +308,14 @@ class ConvergePass(ReconcilePass):
         target = design.environment.type_of(name, definition.type)
         fresh = self._fresh(definition, target, design.needs[name])
         try:
-            target, kind, properties = await self.offload(properties_of, design, name)
+            target, kind, properties = await self._service.offload(properties_of, design, name)
             if row is not None:
                 check_external(target, row)
             fresh["kind"] = target
             location = f"resources.{name}.metadata"
-            fresh["metadata"] = await self.offload(design.value, definition.metadata, location)
+            fresh["metadata"] = await self._service.offload(
+                design.value, definition.metadata, location
+            )
             fresh["properties"] = properties
             if row is not None and row["action"] == INIT and row["physical_id"]:
                 await self._adopt(kind, row, fresh)
@@ -712,11 +714,11 @@ class ConvergePass(ReconcilePass):
             if not isinstance(error, NeedsAdmin):
                 failed = {"action": DELETE, "status": FAILED, "reason": error.message}
                 await self._set_resource_status(row, **failed, more={UNTOUCHED: not is_broken(row)})
-            reason = await self.offload(stacks.without_hidden, self._stack, error.message)
+            reason = await self._service.offload(stacks.without_hidden, self._stack, error.message)
             await self._set_stack_status(FAILED, failure(DELETE, row, reason))
             return False
         if reason and self._timed_out():
-            reason = await self.offload(stacks.without_hidden, self._stack, reason)
+            reason = await self._service.offload(stacks.without_hidden, self._stack, reason)
             await self._set_stack_status(FAILED, failure(DELETE, row, reason))
             return False
         return True
@@ -825,7 +827,7 @@ class ConvergePass(ReconcilePass):
         """Publish the stack's exports and mark its operation as complete."""
         action = self._stack["action"]
         try:
-            exported = (await self.offload(design.exported)).items()
+            exported = (await self._service.offload(design.exported)).items()
             export_values = {name: None if value is UNKNOWN else value for name, value in exported}
             async with self.writing() as db:
                 export_error = await exports.publish(db, self._service, self._stack, export_values)

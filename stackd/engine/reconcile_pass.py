@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -23,7 +23,6 @@ from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.template.definition import without_secrets
 
-T = TypeVar("T")
 log = logging.getLogger("ringstack.stacks")
 
 TIMEOUT_MIN = 60
@@ -106,10 +105,6 @@ class ReconcilePass:
             raise Superseded
         return now
 
-    async def offload(self, work: Callable[..., T], *arguments: Any) -> T:
-        """Run template processing off the event loop, because it can take seconds."""
-        return await self._service.offload(work, *arguments)
-
     def _task(self, row: Row) -> ResourceContext:
         return ResourceContext(self._service, self._stack, row, row["properties"])
 
@@ -124,7 +119,7 @@ class ReconcilePass:
     async def _set_resource_status(self, row: Row, **columns: Any) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
-            columns["reason"] = await self.offload(
+            columns["reason"] = await self._service.offload(
                 stacks.without_hidden, self._stack, columns["reason"]
             )
         async with self.writing() as db:

@@ -9,6 +9,7 @@ import string
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
+from core.env import Env
 from core.errors import NotFound, Refused
 from core.sql import rows
 from core.sql.rows import Row
@@ -114,7 +115,7 @@ class RandomString(ResourceType):
         task.data["value"] = "".join(chosen[at] for at in order)
         return task.generated_name()
 
-    def _any(self, env: Any, letters: str) -> str:
+    def _any(self, env: Env, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:

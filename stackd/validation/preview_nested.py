@@ -64,13 +64,13 @@ async def _preview_stack(
     ).items():
         live[row_id] = unchanged | live.get(row_id, {})
     steps = preview.steps(design, resource_rows, changes, live)
-    while step := await service.offload(next, steps, None):
+    while step := await service.offload(lambda: next(steps, None)):
         row, kind, properties = step
         if isinstance(kind, AmazonStack) or has_unknown(properties):
             continue
         task = ResourceContext(service, stack, row, properties)
         await kind.plan(task)
-        nested_definition = msgspec.to_builtins(await service.offload(kind.wanted, task))
+        nested_definition = msgspec.to_builtins(await service.offload(kind.nested_definition, task))
         inner = {
             **await kind.inner(task),
             "wanted": nested_definition,
