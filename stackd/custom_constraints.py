@@ -115,7 +115,7 @@ async def _holds(task: ResourceContext, kind: str, value: str, location: str) ->
         if kind in LISTS:
             return bool(await task.find(*LISTS[kind], value))
     # Time zone lookups raise the last two.
-    except (NotFound, Conflict, ValueError, LookupError, OSError):
+    except (NotFound, Conflict, ValueError, zoneinfo.ZoneInfoNotFoundError, OSError):
         return False
     except Refused as error:  # The caller is not permitted to look up the value.
         raise TemplateFault(f"{kind} cannot be looked up ({error.code})", location) from None

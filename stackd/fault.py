@@ -6,7 +6,6 @@ The body is `{"code", "title", "explanation", "error": {"type", "message", "trac
 from __future__ import annotations
 
 import logging
-import re
 import traceback
 from http import HTTPStatus
 
@@ -18,9 +17,8 @@ from core.http.server import Response
 
 log = logging.getLogger("ringstack.stacks")
 
-# Lists and maps inside properties have no schema, so a malformed one raises a built-in exception.
-# A handler for these must first call `reraise_programming_error`.
-MALFORMED_VALUE_ERRORS = (
+# Built-in exceptions that indicate a bug. Invalid input must raise TemplateFault instead.
+PROGRAMMING_ERRORS = (
     ArithmeticError,
     AttributeError,
     LookupError,
@@ -28,33 +26,17 @@ MALFORMED_VALUE_ERRORS = (
     TypeError,
     ValueError,
 )
-LOGGED_FRAMES = 8
-_SIGNATURE_ERROR = re.compile(
-    "[\\w.<>]+\\(\\) (got an unexpected|got multiple|missing \\d+|takes (from )?\\d+)|'\\w+' "
-    "object is not callable"
-)
+TOO_DEEP = "a value or a chain of conditions is nested too deeply"
 
 
-class Placeholder:
-    """Placeholder for a template value, such as one that is not known yet."""
+def report_internal_error(error: Exception, stack_id: str) -> str:
+    """Log a programming error with its traceback, and return the status reason for users.
 
-
-_TEMPLATE_VALUE_TYPES = (dict, list, tuple, str, bytes, int, float, Placeholder, type(None))
-
-
-def reraise_programming_error(error: Exception) -> None:
-    """Re-raise `error` if no template value can have caused it, or log its origin.
-
-    A missing attribute of an internal object and a call with the wrong signature are bugs, and must
-    not be reported as template errors. A KeyError can be either, so its traceback is logged. The
-    log omits the message, which may contain a hidden parameter.
+    Both omit the exception's message, which may contain a hidden parameter.
     """
-    if isinstance(error, AttributeError) and not isinstance(error.obj, _TEMPLATE_VALUE_TYPES):
-        raise error
-    if isinstance(error, TypeError) and _SIGNATURE_ERROR.match(str(error)):
-        raise error
-    frames = "".join(traceback.format_tb(error.__traceback__, limit=-LOGGED_FRAMES))
-    log.warning("treating %s as a malformed template value:\n%s", type(error).__name__, frames)
+    name, frames = type(error).__name__, "".join(traceback.format_tb(error.__traceback__))
+    log.error("internal error in stack %s: %s\nTraceback:\n%s", stack_id, name, frames)
+    return f"Internal error ({name}). Ask the operator to check the orchestration service log."
 
 
 class TemplateFault(Refused):

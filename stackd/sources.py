@@ -23,7 +23,7 @@ from core.sql.rows import Row
 from stackd.containers import path_of
 from stackd.fault import TemplateFault
 from stackd.service import Service
-from stackd.template.definition import StackDefinition, received
+from stackd.template.definition import StackDefinition, check_request, received
 from stackd.template.environment import is_template
 from stackd.template.hot import TEXT_BYTES_MAX, Definition, loaded
 from stackd.template.languages import parsed
@@ -89,6 +89,7 @@ async def definition_from_request(
         TemplateFault: The request is invalid or a download failed.
         Unavailable: The object store is unavailable.
     """
+    check_request(body)
     fetched: dict[str, str] = {}
 
     async def fetch(name: str, url: str) -> None:

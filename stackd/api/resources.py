@@ -21,7 +21,7 @@ from stackd.admin_rights import admins_of, givers
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import check_not_in_progress
-from stackd.api.stack_routing import ONE, plainly
+from stackd.api.stack_routing import ONE, limit_nesting
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
@@ -55,7 +55,7 @@ class Resources:
         """Return the resource, signal, event and action routes."""
         item_path = f"{ONE}/resources/{{resource_name}}"
         return [
-            Route("GET", f"{ONE}/resources", "resource:index", plainly(self.index)),
+            Route("GET", f"{ONE}/resources", "resource:index", limit_nesting(self.index)),
             Route("GET", item_path, "resource:show", self.show),
             Route("GET", f"{item_path}/metadata", "resource:metadata", self.metadata),
             Route("PATCH", item_path, "resource:mark_unhealthy", self.mark, 200, any_object),

@@ -15,7 +15,7 @@ from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import change_owner, check_not_in_progress, check_rights
-from stackd.api.stack_routing import ONE, plainly
+from stackd.api.stack_routing import ONE, limit_nesting
 from stackd.api.stacks import checked
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
@@ -51,7 +51,7 @@ class Snapshots:
                 "POST",
                 f"{item_path}/restore",
                 "stacks:restore_snapshot",
-                plainly(self.restore),
+                limit_nesting(self.restore),
                 202,
             ),
         ]

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from core.api.call import ApiRequest
 from stackd.fault import (
-    MALFORMED_VALUE_ERRORS,
+    TOO_DEEP,
     StackFault,
-    reraise_programming_error,
 )
 
+T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
 ONE = TOP + "/{stack_name}/{stack_id}"
 BODY_BYTES_MAX = 4 << 20  # A template with all of its files.
@@ -30,16 +31,16 @@ BY_NAME = {  # Subpaths and methods that redirect from a path without the stack 
 }
 
 
-def plainly(handler: Any) -> Any:
-    """Wrap a handler so that malformed template values return 400 instead of 500."""
+def limit_nesting(
+    handler: Callable[[ApiRequest], Awaitable[T]],
+) -> Callable[[ApiRequest], Awaitable[T]]:
+    """Wrap a handler so that input that exceeds the recursion limit returns 400."""
 
-    async def wrapper(call: ApiRequest) -> Any:
+    async def wrapper(call: ApiRequest) -> T:
         try:
             return await handler(call)
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            text_ = f"a value in the request is not of the form expected ({type(error).__name__})"
-            raise StackFault(400, "StackValidationFailed", text_) from error
+        except RecursionError:
+            raise StackFault(400, "StackValidationFailed", TOO_DEEP) from None
 
     return wrapper
 

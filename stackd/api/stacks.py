@@ -36,7 +36,7 @@ from stackd.api.stack_access import (
     visible_export,
 )
 from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
-from stackd.api.stack_routing import BODY_BYTES_MAX, BY_NAME, ONE, TOP, plainly, rule_of
+from stackd.api.stack_routing import BODY_BYTES_MAX, BY_NAME, ONE, TOP, limit_nesting, rule_of
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     StackFault,
@@ -100,7 +100,7 @@ class Stacks:
                 method,
                 path,
                 f"stacks:{rule}",
-                plainly(handler),
+                limit_nesting(handler),
                 success,
                 body,
                 body_bytes_max=BODY_BYTES_MAX,
@@ -194,7 +194,7 @@ class Stacks:
         parts += [()] if is_fetched else []
         # The CloudFormation API passes on the administrators that supplied the input.
         if "admins" in body:
-            parts.append(body["admins"])
+            parts.append(body["admins"] or ())
         admins = givers(call.identity, call.variables["project_id"], *parts)
         hiders = givers(call.identity, call.variables["project_id"])
         # The author of a change set supplied its values.

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 from stackd import custom_constraints, sources
 from stackd.admin_rights import givers
 from stackd.api.lookup import require_own_project, stack_owner
-from stackd.api.stack_routing import BODY_BYTES_MAX, plainly
+from stackd.api.stack_routing import BODY_BYTES_MAX, limit_nesting
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
@@ -71,7 +71,7 @@ class Language:
                 "POST",
                 f"{top}/validate",
                 "stacks:validate_template",
-                plainly(self.validate),
+                limit_nesting(self.validate),
                 200,
                 any_object,
                 body_bytes_max=BODY_BYTES_MAX,

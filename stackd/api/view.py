@@ -15,7 +15,7 @@ from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import Nested
@@ -223,8 +223,5 @@ def designed(row: Row) -> ResolvedTemplate | None:
     """Return a stack's resolved template, or None if the template is invalid."""
     try:
         return stacks.design_of(row)
-    except TemplateFault:
-        return None
-    except MALFORMED_VALUE_ERRORS as error:
-        reraise_programming_error(error)
+    except (TemplateFault, RecursionError):
         return None

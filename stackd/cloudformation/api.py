@@ -27,11 +27,17 @@ from stackd.api.view import designed, masked, render_outputs, text_of
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
 from stackd.db import exports, stacks
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import (
+    TOO_DEEP,
+    TemplateFault,
+)
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, StackDefinition, received, without_hidden
 from stackd.template.hot import loaded
 from stackd.template.languages import parsed
+from stackd.template.value_checks import (
+    as_integer,
+)
 from stackd.template.yaql_client import Expressions
 from stackd.validation import preview
 
@@ -45,6 +51,10 @@ GIVEN = {"StackName", "Parameters", "Tags", *TEMPLATE}
 # Client acknowledgements that are accepted and ignored.
 ACKNOWLEDGED = {"Capabilities", "ClientRequestToken"}
 FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # Maps OnFailure to `disable_rollback`.
+
+# List parameters whose members are structures, each with its required field.
+STRUCTURE_LISTS = {"Parameters": "ParameterKey", "Tags": "Key"}
+STRING_LISTS = {"Capabilities", "StackStatusFilter"}
 
 Given = dict[str, Any]
 Handler = Callable[[ApiRequest, Given], Awaitable[Mapping[str, Any] | None]]
@@ -151,15 +161,15 @@ class CloudFormation:
         for name, value in action_params.items():
             if name not in operation.parameters and value not in ("", [], {}):
                 raise invalid(f"{name[:80]} is not supported")
+            _check_parameter(name, value)
         if url := action_params.get("TemplateURL"):
             action_params["TemplateBody"] = await self._fetched(call, str(url))
         try:
             result = await operation.handler(call, action_params)
         except TemplateFault as error:
             raise invalid(f"Template error: {error.message}") from None
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            raise invalid(f"the request is malformed ({error!r:.80})") from error
+        except RecursionError:
+            raise invalid(TOO_DEEP) from None
         rendered = None if result is None else await render_outputs(self._service, call, result)
         return ApiResponse(answer(NAMESPACE, action, rendered, call.request_id), headers=(XML,))
 
@@ -260,7 +270,7 @@ class CloudFormation:
             stays = _on_failure(params["OnFailure"])
         body |= {"stack_name": params.get("StackName"), "disable_rollback": stays}
         if params.get("TimeoutInMinutes"):
-            body["timeout_mins"] = int(params["TimeoutInMinutes"])
+            body["timeout_mins"] = as_integer(params["TimeoutInMinutes"], "TimeoutInMinutes")
         response = await self._call_orchestration(call, "POST", "stacks", body)
         return {"StackId": await self._arn(call, response["stack"]["id"])}
 
@@ -705,6 +715,19 @@ def _describe_stack(row: Row, resource_rows: Sequence[Row], region: str) -> Give
         if output.export is not None
     }
     return view.stack(row, region, design, outputs, exported)
+
+
+def _check_parameter(name: str, value: Any) -> None:
+    """Raise QueryFault if a parameter is not the string or list that the API defines."""
+    if not value:
+        return
+    if key := STRUCTURE_LISTS.get(name):
+        if not isinstance(value, list) or not all(
+            isinstance(member, dict) and isinstance(member.get(key), str) for member in value
+        ):
+            raise invalid(f"{name} must be a list whose members have a {key}")
+    elif name not in STRING_LISTS and not isinstance(value, str):
+        raise invalid(f"{name[:80]} must be a single value")
 
 
 def _is_true(value: Any) -> bool:

@@ -26,6 +26,9 @@ from stackd.template.resolver import (
     as_text,
     has_unknown,
 )
+from stackd.template.value_checks import (
+    as_integer,
+)
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"
@@ -135,12 +138,12 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
             return ""
         if isinstance(collection, dict):
             return collection.get(str(which), "")
-        if isinstance(collection, list):
+        if isinstance(collection, list) and isinstance(which, int | float | str):
             if (-len(collection) if is_heats else 0) <= int(which) < len(collection):
                 return collection[int(which)]
             if is_heats:
                 return ""
-    except (TypeError, ValueError, msgspec.DecodeError):
+    except (ValueError, msgspec.DecodeError):
         pass
     raise TemplateFault(f"there is no value at {which!r:.40}", location)
 
@@ -201,7 +204,8 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     try:
         network = ipaddress.ip_network(str(block))
-        subnet_count, host_bits = int(count), int(bits[0]) if bits else 8
+        subnet_count = as_integer(count, location)
+        host_bits = as_integer(bits[0], location) if bits else 8
         if not 1 <= subnet_count <= CIDRS_MAX:
             raise ValueError(f"the count must be 1 to {CIDRS_MAX}")
         candidates = network.subnets(new_prefix=network.max_prefixlen - host_bits)
@@ -227,6 +231,8 @@ def replace(resolver: Resolver, raw: Any, location: str) -> Any:
     names, text = resolver.value(raw[0], location), resolver.text(raw[1], location)
     if has_unknown([names, text]):
         return UNKNOWN
+    if not isinstance(names, dict):
+        raise TemplateFault("expected a map of replacements and a string", location)
     values = {str(name): text_of(value, location) for name, value in names.items()}
     resolver.count(len(values) * len(text), location)
     resolver.count(
@@ -242,6 +248,8 @@ def members(resolver: Resolver, raw: Any, location: str) -> Any:
     key, value, items = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (key, value, items):
         return UNKNOWN
+    if not isinstance(items, list | dict | str):
+        raise TemplateFault("expected a list", location)
     entries: dict[str, dict[str, str]] = {}
     for item in items:
         name, _, item_value = str(item).partition("=")

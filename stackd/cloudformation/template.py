@@ -146,11 +146,11 @@ def _number(value: Any, location: str) -> float:
     try:
         # Convert through a string, so that a fraction is not truncated.
         return int(str(value))
-    except (TypeError, ValueError):
+    except ValueError:
         pass
     try:
-        return float(value)
-    except (TypeError, ValueError):
+        return float(value if isinstance(value, bool) else str(value))
+    except ValueError:
         raise TemplateFault(f"{value!r:.40} is not a number", location) from None
 
 

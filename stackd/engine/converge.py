@@ -61,7 +61,11 @@ from stackd.engine.resource_state import (
     waits,
 )
 from stackd.engine.stack_actions import StackActionPass, drift, exists
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import (
+    PROGRAMMING_ERRORS,
+    TemplateFault,
+    report_internal_error,
+)
 from stackd.purge import remembered
 from stackd.resources import ignored_changes, references
 from stackd.resources.base import IN_PLACE, NeedsAdmin, ResourceContext, ResourceType
@@ -331,14 +335,8 @@ class ConvergePass(ReconcilePass):
             await self._refused(fresh, row, design.without_hidden(error.message))
         except Unavailable as error:
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
-        except (
-            MALFORMED_VALUE_ERRORS
-        ) as error:  # Lists and maps inside properties are unvalidated user input.
-            reraise_programming_error(error)
-            log.warning("%s of %s: %r", name, self._stack["name"], error)
-            await self._refused(
-                fresh, row, f"its properties are not of the form required by {target}"
-            )
+        except PROGRAMMING_ERRORS as error:
+            await self._refused(fresh, row, report_internal_error(error, self._stack["id"]))
 
     async def _create_or_update(
         self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
@@ -650,12 +648,9 @@ class ConvergePass(ReconcilePass):
             await self._set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
-            await self._set_resource_status(
-                row, status=FAILED, reason="its properties are malformed"
-            )
+        except PROGRAMMING_ERRORS as error:
+            reason = report_internal_error(error, self._stack["id"])
+            await self._set_resource_status(row, status=FAILED, reason=reason)
 
     # -- Deletion ---------------------------------------------------------------------------------
 
@@ -819,8 +814,6 @@ class ConvergePass(ReconcilePass):
                         await rows.update(db, RESOURCES, row["id"], {"attributes": attributes})
             except (NotFound, Refused, Unavailable):
                 continue  # The outputs keep the attributes that were read earlier.
-            except MALFORMED_VALUE_ERRORS as error:
-                reraise_programming_error(error)
         design.add_resource_data(current[name] for name in design.resources)
 
     async def _complete(self, design: ResolvedTemplate) -> None:

@@ -18,7 +18,11 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.stacks import FAILED, RESOURCES
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import (
+    PROGRAMMING_ERRORS,
+    TemplateFault,
+    report_internal_error,
+)
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.template.definition import without_secrets
@@ -65,10 +69,8 @@ class ReconcilePass:
             except TemplateFault as error:
                 secrets = self._stack["wanted"].get("secrets") or ()
                 await self.abort(without_secrets(error.message, secrets))
-            except MALFORMED_VALUE_ERRORS as error:
-                reraise_programming_error(error)
-                log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
-                await self.abort(f"its template is malformed ({type(error).__name__})")
+            except PROGRAMMING_ERRORS as error:
+                await self.abort(report_internal_error(error, self._stack["id"]))
         except Superseded:
             return True
         return self._done

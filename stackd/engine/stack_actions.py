@@ -22,7 +22,10 @@ from stackd.db.stacks import (
     SUSPEND,
 )
 from stackd.engine.reconcile_pass import ReconcilePass, failure
-from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
+from stackd.fault import (
+    PROGRAMMING_ERRORS,
+    report_internal_error,
+)
 from stackd.resources.base import NeedsAdmin, ResourceContext
 from stackd.resources.registry import is_broken, is_same_type, kind_of
 from stackd.template.definition import ResolvedTemplate
@@ -118,12 +121,9 @@ class StackActionPass(ReconcilePass):
             await self._set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
-            await self._set_resource_status(
-                row, status=FAILED, reason="its properties are malformed"
-            )
+        except PROGRAMMING_ERRORS as error:
+            reason = report_internal_error(error, self._stack["id"])
+            await self._set_resource_status(row, status=FAILED, reason=reason)
 
 
 def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:

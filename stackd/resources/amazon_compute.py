@@ -36,7 +36,14 @@ from stackd.resources.nova_api import BASE
 from stackd.resources.server import Server, launch
 from stackd.resources.server_properties import NetworkSpec
 from stackd.template import user_data as guest_text
-from stackd.template.resolver import has_unknown
+from stackd.template.hot import section
+from stackd.template.resolver import UNKNOWN, has_unknown
+from stackd.template.value_checks import (
+    check_integer,
+    check_required,
+    check_scalar,
+    check_scalar_list,
+)
 
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
@@ -47,6 +54,11 @@ INTERFACE = (
     *("AssociatePublicIpAddress", "DeleteOnTermination", "Description", "DeviceIndex", "GroupSet"),
     *("NetworkInterfaceId", "PrivateIpAddress", "SubnetId"),
 )
+REQUIRED_KEYS = {
+    "NetworkInterfaces": ("SubnetId",),
+    "NovaSchedulerHints": ("Key", "Value"),
+    "Volumes": ("VolumeId",),
+}
 
 
 def fitting(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
@@ -129,7 +141,7 @@ class Instance(ResourceType):
             ("NovaSchedulerHints", ("Key", "Value")),
         ):
             for entry in validated[name] if isinstance(validated[name], list) else ():
-                parts(entry, allowed_keys, f"{location}.{name}")
+                _check_entry(name, entry, allowed_keys, f"{location}.{name}")
         if validated["NetworkInterfaces"] and (
             validated["SubnetId"] or validated["SecurityGroupIds"]
         ):
@@ -363,6 +375,21 @@ class Instance(ResourceType):
             "PublicDnsName": public,
             "AvailabilityZone": server.get("OS-EXT-AZ:availability_zone") or "",
         }
+
+
+def _check_entry(name: str, entry: Any, allowed_keys: Sequence[str], location: str) -> None:
+    """Raise TemplateFault if an item of the instance's list property `name` is malformed."""
+    fields = parts(entry, allowed_keys, location)
+    for key in fields.keys() - {"Ebs", "GroupSet", "Value"}:
+        check_scalar(fields[key], f"{location}.{key}")
+    check_integer(fields.get("DeviceIndex"), f"{location}.DeviceIndex")
+    check_scalar_list(fields.get("GroupSet") or [], f"{location}.GroupSet")
+    if fields.get("Ebs") and fields["Ebs"] is not UNKNOWN:
+        disk = section(fields["Ebs"], f"{location}.Ebs")
+        check_integer(disk.get("VolumeSize"), f"{location}.Ebs.VolumeSize")
+        check_scalar(disk.get("VolumeType"), f"{location}.Ebs.VolumeType")
+    if not fields.get("NetworkInterfaceId"):
+        check_required(entry, REQUIRED_KEYS.get(name, ()), location)
 
 
 def _user_data(user_data: str, metadata: Mapping[str, Any]) -> str:

@@ -27,7 +27,12 @@ from stackd.resources.scaling import (
 from stackd.resources.update_policy import ROLLING
 from stackd.template.definition import MEMBERS
 from stackd.template.environment import Environment
+from stackd.template.hot import section
 from stackd.template.resolver import has_unknown
+from stackd.template.value_checks import (
+    as_integer,
+    check_required,
+)
 
 LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
@@ -97,11 +102,13 @@ class Member(Instance):
         task.row = {**task.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
         instance_properties: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
+        for tag in values["Tags"]:
+            check_required(section(tag, "Tags"), ("Key", "Value"), "Tags")
         instance_properties["Tags"] = [
             {name: tag[name] for name in ("Key", "Value")} for tag in values["Tags"]
         ]
         if subnets := values["SubnetIds"]:
-            interface = {"SubnetId": subnets[int(task.row["name"]) % len(subnets)]}
+            interface = {"SubnetId": subnets[as_integer(task.row["name"], "name") % len(subnets)]}
             for name, interface_key in (
                 ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
                 ("SecurityGroups", "GroupSet"),

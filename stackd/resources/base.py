@@ -494,7 +494,7 @@ def _converted(kind: str, value: Any) -> Any:
             try:
                 number = int(str(value)) if kind == "integer" else float(str(value))
                 return number if math.isfinite(number) else None
-            except ValueError:
+            except (ValueError, OverflowError):
                 return None
         case "boolean":
             lowered = str(value).lower()

@@ -25,6 +25,7 @@ from stackd.resources.base import (
     ResourceType,
     not_built,
 )
+from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
 META = "X-Container-Meta-"
@@ -67,7 +68,7 @@ class Container(ResourceType):
                 "a container name must be 1 to 256 bytes long and must not contain /", location
             )
         meta = validated["X-Container-Meta"]
-        for key, value in meta.items() if isinstance(meta, dict) else ():
+        for key, value in section(meta, location).items() if isinstance(meta, dict) else ():
             if not TOKEN.fullmatch(key) or f"{META}{key}".lower() == MARK.lower():
                 raise TemplateFault(f"{key[:80]!r} is not a valid metadata key", location)
             _check_line(value, f"{location}.X-Container-Meta.{key}")

@@ -22,6 +22,7 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
     ResourceType,
+    coerce_property,
     not_built,
     texts,
 )
@@ -29,6 +30,9 @@ from stackd.template import user_data
 from stackd.template.hot import section
 from stackd.template.parameters import TYPES, converted
 from stackd.template.resolver import UNKNOWN, has_unknown
+from stackd.template.value_checks import (
+    check_scalar_list,
+)
 
 CLASSES = {
     "lettersdigits": string.ascii_letters + string.digits,
@@ -249,6 +253,8 @@ class SoftwareComponent(SoftwareConfig):
         configs = [
             usual | section(config, f"{location}.configs") for config in validated["configs"]
         ]
+        for config in configs:
+            check_scalar_list(config["actions"], f"{location}.configs.actions")
         actions = [action for config in configs for action in config["actions"]]
         if not actions or len(actions) > len(set(actions)):
             raise TemplateFault(
@@ -414,7 +420,12 @@ class TestResource(Waiting):
     def wait_s(self, task: ResourceContext, action: str) -> float:
         """Return the configured wait for an action."""
         values = task.properties
-        return float(values["action_wait_secs"].get(action.lower(), values["wait_secs"]) or 0)
+        seconds = values["action_wait_secs"].get(action.lower(), values["wait_secs"]) or 0
+        try:
+            return float(coerce_property(Property("number"), seconds, ""))
+        except TemplateFault:
+            text = "action_wait_secs is not of the form {action: seconds}"
+            raise TemplateFault(text) from None
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True after the wait, or raise Refused if `fail` is set."""

@@ -13,6 +13,7 @@ from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, ResourceContext
 from stackd.resources.rest_resource import ApiKind, service_attributes
+from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
 BASE = "/identity/v3"
@@ -150,7 +151,8 @@ class Holder(IdentityKind):
         for assignment in validated["roles"] if isinstance(validated["roles"], list) else ():
             if assignment is UNKNOWN:
                 continue
-            parts = {name for name, value in assignment.items() if value is not None}
+            fields = section(assignment, f"{location}.roles")
+            parts = {name for name, value in fields.items() if value is not None}
             if parts not in ({"role", "project"}, {"role", "domain"}):
                 text = "each assignment must have a role and either a project or a domain"
                 raise TemplateFault(text, f"{location}.roles")
@@ -167,7 +169,7 @@ class Holder(IdentityKind):
         paths = set()
         for assignment in values.get("roles") or ():
             noun = "project" if assignment.get("project") else "domain"
-            target = await self.named(task, noun, assignment[noun])
+            target = await self.named(task, noun, assignment.get(noun, ""))
             role = await self.named(task, "role", assignment["role"])
             paths.add(f"{noun}s/{target}/{self.singular}s/{holder_id}/roles/{role}")
         for name in values.get("groups") or ():

@@ -304,7 +304,7 @@ class Stack(Nested):
             if name != "region_name":
                 raise TemplateFault(f"{name} is not supported", "context", kind="NotSupported")
         requested_region = context.get("region_name") if isinstance(context, dict) else None
-        if requested_region not in {None, UNKNOWN, region}:
+        if requested_region not in (None, UNKNOWN, region):
             text = (
                 f'Cannot establish connection to Heat endpoint at region "{requested_region}" '
                 f'due to "public endpoint for orchestration service in {requested_region} '

@@ -17,11 +17,14 @@ import msgspec
 from core.sql.rows import Row
 from stackd import restore
 from stackd.admin_rights import Admins
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import (
+    TOO_DEEP,
+    TemplateFault,
+)
 from stackd.template import parameters
 from stackd.template.environment import Environment, is_template, merged
 from stackd.template.functions import attributes_in
-from stackd.template.hot import Definition, loaded, measure, nearest, policy_of
+from stackd.template.hot import Definition, loaded, measure, nearest, policy_of, section
 from stackd.template.languages import dialect_of, facts_in, parsed
 from stackd.template.resolver import NOTHING, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.template.structure import structure_of
@@ -76,6 +79,18 @@ class StackDefinition(msgspec.Struct, frozen=True):
     restoring: dict[str, Any] = {}
 
 
+def check_request(body: Mapping[str, Any]) -> None:
+    """Raise TemplateFault if a definition field of a request body has the wrong type."""
+    if not isinstance(body.get("template") or "", str | dict):
+        raise TemplateFault("expected an object or a string", "template")
+    for field in ("files", "parameters"):
+        section(body.get(field) or None, field)
+    for field in ("environment_files", "clear_parameters", "admins", "hiders"):
+        names = body.get(field) or ()
+        if not isinstance(names, list | tuple) or not all(isinstance(name, str) for name in names):
+            raise TemplateFault("expected a list of strings", field)
+
+
 def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> StackDefinition:
     """Build a stack definition from a request body.
 
@@ -84,6 +99,7 @@ def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> 
     Raises:
         TemplateFault: The template or environment is missing or invalid.
     """
+    check_request(body)
     files = {str(name): str(text) for name, text in (body.get("files") or {}).items()}
     new_template = body.get("template")
     if body.get("template_url") and not new_template:
@@ -118,8 +134,17 @@ def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> 
             resource_registry=previous.resource_registry | environment.resource_registry,
         )
     environment = msgspec.structs.replace(environment, parameters=values)
+    _check_keys([template, environment.resource_registry, environment.parameter_defaults])
     converge = bool(body.get("converge"))
     return StackDefinition(dict(template or {}), environment, files, converge=converge)
+
+
+def _check_keys(value: Any) -> None:
+    """Raise TemplateFault for a key that JSON lacks. YAML reads a bare `on` as a boolean."""
+    try:
+        msgspec.json.encode(value)
+    except TypeError:
+        raise TemplateFault("every key must be a string or a number; put it in quotes") from None
 
 
 def _types(
@@ -256,7 +281,7 @@ class ResolvedTemplate:
         dialect = dialect_of(self.version)
         # A single resolver, so that its limits apply to the whole template.
         self._resolver = Resolver(self, dialect)
-        sources = (definition.files, environment_of(definition))
+        sources = msgspec.to_builtins((definition.files, environment_of(definition)), str_keys=True)
         self.sources = hashlib.sha256(msgspec.json.encode(sources, order="sorted")).hexdigest()
         self._holding: dict[str, bool | None] = {}
         # Errors of the outputs that resolved to None, by name.
@@ -344,7 +369,10 @@ class ResolvedTemplate:
         Raises:
             TemplateFault: A function call is invalid.
         """
-        return self._resolver.value(raw, path)
+        try:
+            return self._resolver.value(raw, path)
+        except RecursionError:
+            raise TemplateFault(TOO_DEEP, path) from None
 
     def restricted(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
         """Return the action a resource needs if the environment restricts it, else ""."""
@@ -428,6 +456,8 @@ class ResolvedTemplate:
         resource = self.known.get(name)
         if resource is None:
             return UNKNOWN if name in self.resources else None
+        if path and isinstance(path[0], list | dict):
+            raise TemplateFault(f"the name of an attribute of {name} must be a string")
         if LATER in resource.attributes and not (path and path[0] in resource.attributes):
             return UNKNOWN
         failures = resource.attributes.get(FAILURES, {})
@@ -540,10 +570,5 @@ class ResolvedTemplate:
             value = self.value(output.value, f"outputs.{name}")
         except TemplateFault as error:
             self.failures[name] = self.without_hidden(error.message)
-            return None
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            reason = f"the value is not of the form expected ({error!r})"
-            self.failures[name] = self.without_hidden(reason)[:255]
             return None
         return None if value is NOTHING else value

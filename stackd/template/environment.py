@@ -50,7 +50,9 @@ class Environment(msgspec.Struct, frozen=True):
             self.resource_registry.get("resources"), "resource_registry.resources"
         )
         registries = [
-            entry for pattern, entry in by_resource.items() if fnmatch.fnmatchcase(name, pattern)
+            section(entry, f"resource_registry.resources.{pattern}")
+            for pattern, entry in by_resource.items()
+            if fnmatch.fnmatchcase(name, pattern)
         ]
         registries += [self.resource_registry, OLDER]
         chain = [kind]
@@ -101,6 +103,8 @@ class Environment(msgspec.Struct, frozen=True):
 
 def _listed(entry: Mapping[str, Any], key: str) -> list[str]:
     value = entry.get(key) or []
+    if not isinstance(value, str | list | dict):
+        raise TemplateFault("expected a name or a list of names", key, "InvalidEnvironment")
     return [value] if isinstance(value, str) else list(value)
 
 
@@ -241,6 +245,10 @@ def merged(
             if name == "event_sinks":
                 raise TemplateFault(f"{name} are not supported", "environment")
             if name == "encrypted_param_names":
+                if not isinstance(value, str | list | dict) or not all(
+                    isinstance(item, str) for item in value
+                ):
+                    raise TemplateFault("expected a list of names", f"environment.{name}")
                 sections[name] = [*sections.get(name, []), *value]
             elif name in {"parameters", "parameter_defaults"}:
                 values, new = sections.setdefault(name, {}), section(value, f"environment.{name}")

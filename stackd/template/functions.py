@@ -24,6 +24,10 @@ from stackd.template.resolver import (
     part_of,
     weight,
 )
+from stackd.template.value_checks import (
+    as_integer,
+    check_scalar,
+)
 
 SCANNED_CHARS = 16  # Scanning this many characters costs as much as generating one.
 SPLIT_CHARS = 7  # Cost, in characters, of searching one split piece for another name.
@@ -94,7 +98,7 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     parts = as_text(text, location).split(delimiter)
     if len(raw) == 2:
         return parts
-    at = int(which[0])
+    at = as_integer(which[0] if which else None, location)
     if not -len(parts) <= at < len(parts):
         raise TemplateFault(f"index {at} is out of range", location)
     return parts[at]
@@ -195,12 +199,12 @@ def _substituted(
     if isinstance(template, list):
         return [_substituted(resolver, item, values, location) for item in template]
     if isinstance(template, dict):
-        return {
-            _substituted(resolver, name, values, location): _substituted(
-                resolver, item, values, location
-            )
-            for name, item in template.items()
-        }
+        expanded = {}
+        for name, item in template.items():
+            key = _substituted(resolver, name, values, location)
+            check_scalar(key, location)
+            expanded[key] = _substituted(resolver, item, values, location)
+        return expanded
     return template
 
 
@@ -242,6 +246,10 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
         argument or {}
         for argument in arguments(changes or {}, location, optional=("keys", "values"))
     )
+    if not all(isinstance(argument, dict) for argument in (mapping or {}, keys, values)):
+        raise TemplateFault("expected a map and a map of replacements", location)
+    for name in mapping or {}:
+        check_scalar(keys.get(name), location)
     names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
         raise TemplateFault("the replacement would produce duplicate keys", location)
@@ -285,10 +293,14 @@ def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
     if has_unknown(components):
         return UNKNOWN
     scheme, user, password, host, port, path, query, fragment = components
-    if port not in (None, "") and not (str(port).isdecimal() and 0 < int(port) < 1 << 16):
+    if port not in (None, "") and not (
+        str(port).isdecimal() and 0 < as_integer(port, location) < 1 << 16
+    ):
         raise TemplateFault("the port must be a number from 1 to 65535", location)
     if ":" in str(scheme):
         raise TemplateFault("the scheme must not contain a colon", location)
+    if query and not isinstance(query, dict):
+        raise TemplateFault("the query must be a map", location)
     url = f"{scheme}:" if scheme else ""
     if host:
         userinfo = quote(str(user), safe="") if user else ""
@@ -324,7 +336,17 @@ def contains(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("expected a value and a list or string to search", location)
     value, sequence = resolver.value(raw[0], location), resolver.value(raw[1], location)
-    return UNKNOWN if has_unknown([value, sequence]) else value in (sequence or [])
+    if has_unknown([value, sequence]):
+        return UNKNOWN
+    if not sequence:
+        return False
+    if isinstance(sequence, dict):
+        check_scalar(value, location)
+    elif not isinstance(sequence, list) and not (
+        isinstance(sequence, str) and isinstance(value, str)
+    ):
+        raise TemplateFault("expected a value and a list, or two strings", location)
+    return value in sequence
 
 
 def yaql(resolver: Resolver, raw: Any, location: str) -> Any:

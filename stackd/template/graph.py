@@ -107,7 +107,9 @@ def _networks(properties: Mapping[str, Any]) -> list[bytes]:
     places += networks if isinstance(networks, list) else []
     keys = ("network", "network_id", "uuid", "floating_network", "floating_network_id")
     return [
-        msgspec.json.encode(container[key], order="deterministic")
+        msgspec.json.encode(
+            msgspec.to_builtins(container[key], str_keys=True), order="deterministic"
+        )
         for container in places
         if isinstance(container, dict)
         for key in keys

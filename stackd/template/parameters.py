@@ -236,6 +236,8 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
     if (span := constraint.get("length")) is not None:
         low, high = ends(span, path)
+        if not isinstance(value, str | list | dict):
+            raise refuse("the value has no length")
         if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
     if modulo := constraint.get("modulo"):

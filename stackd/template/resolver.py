@@ -5,13 +5,14 @@ Values from a resource that does not exist yet are UNKNOWN, and so is everything
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from stackd.fault import Placeholder, TemplateFault
+from stackd.fault import TemplateFault
 from stackd.template.hot import nearest
 
 RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
@@ -19,7 +20,7 @@ STEP_CHARS = 400  # Fixed cost added for each function result.
 DECODED_CHARS = 4  # Decoding this many JSON characters costs as much as generating one.
 
 
-class Unknown(Placeholder):
+class Unknown:
     """Placeholder for a value that is known only once a resource exists."""
 
     def __repr__(self) -> str:
@@ -196,12 +197,14 @@ class Resolver:
                 return bool(condition_functions[name](self, argument, f"{place}.{name}"))
             if name == "get_param":
                 return bool(self.value(raw, place))
-            text = f'"{name}" cannot be used in a condition{nearest(name, condition_functions)}'
+            text = (
+                f'"{name}" cannot be used in a condition{nearest(str(name), condition_functions)}'
+            )
             raise TemplateFault(text, place)
         raise TemplateFault("the value is not a valid condition", place)
 
 
-class Nothing(Placeholder):
+class Nothing:
     """Placeholder for a value that `if` omits from the enclosing list or map."""
 
 
@@ -217,7 +220,9 @@ def as_text(value: Any, location: str) -> str:
     if isinstance(value, (bool, int, float)):
         return str(value)
     if isinstance(value, (dict, list)):
-        return json.dumps(value, sort_keys=True)
+        # YAML allows keys that cannot be sorted together, and values that JSON lacks.
+        with contextlib.suppress(TypeError):
+            return json.dumps(value, sort_keys=True)
     raise TemplateFault("the value cannot be converted to a string", location)
 
 
@@ -268,8 +273,17 @@ def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) 
                 value = msgspec.json.decode(value)
             except msgspec.MsgspecError:
                 return None
-        try:
-            value = value[int(step)] if isinstance(value, list) else value[step]
-        except (KeyError, IndexError, ValueError, TypeError):
-            return None
+        value = _child(value, step)
     return value
+
+
+def _child(value: Any, step: Any) -> Any:
+    """Return the item at a key or index, or None if there is none."""
+    if isinstance(value, dict):
+        return value.get(step) if isinstance(step, Hashable) else None
+    if not isinstance(value, list) or not isinstance(step, int | float | str):
+        return None
+    try:
+        return value[int(step)]
+    except (IndexError, ValueError):
+        return None

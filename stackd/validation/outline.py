@@ -12,7 +12,7 @@ import msgspec
 
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.resources.nested import Nested
 from stackd.resources.registry import properties_of
@@ -87,9 +87,6 @@ def within(
             definition, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
         )
     except TemplateFault:
-        return None
-    except MALFORMED_VALUE_ERRORS as error:
-        reraise_programming_error(error)
         return None
 
 

@@ -10,7 +10,6 @@ from core.errors import NotFound, Refused
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.engine.stack_actions import drift
-from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
@@ -113,9 +112,7 @@ async def check_update_supported(service: Service, stack: Row) -> None:
         )
     except UnsupportedUpdate:
         raise
-    except (Refused, *MALFORMED_VALUE_ERRORS) as error:
-        if not isinstance(error, Refused):
-            reraise_programming_error(error)
+    except Refused as error:
         # The size limits of a preview do not apply to an update, and the engine reports every
         # other error on the resource that causes it.
         log.info(

@@ -1,35 +1,105 @@
-"""Bugs in the service are not reported as errors in the user's template."""
+"""Bugs are reported as internal errors, and malformed templates as template errors."""
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.resources import heat
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
+
+BUGS = pytest.mark.parametrize("bug", [AttributeError, IndexError, KeyError, TypeError])
 
 
-def raised_by(mistake) -> Exception:
-    with pytest.raises(MALFORMED_VALUE_ERRORS) as caught:
-        mistake()
-    return caught.value
+def break_method(monkeypatch: pytest.MonkeyPatch, method: str, error: Exception) -> None:
+    def broken_method(*_: Any) -> None:
+        raise error
+
+    monkeypatch.setattr(heat.TestResource, method, broken_method)
+
+
+@BUGS
+def test_a_bug_in_a_request_returns_500(
+    site: OrchestrationHarness,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    bug: type[Exception],
+) -> None:
+    break_method(monkeypatch, "validate_properties", bug())
+    body = {"stack_name": "one", "template": template_of(one=for_test())}
+    assert site.stack("POST", "/stacks", body).status == 500
+    assert "broken_method" in caplog.text
+
+
+@BUGS
+@pytest.mark.parametrize("method", ["create", "check_create_complete"])
+def test_a_bug_in_the_engine_fails_the_resource_with_an_internal_error(
+    site: OrchestrationHarness,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    bug: type[Exception],
+    method: str,
+) -> None:
+    """The exception's message may contain a hidden parameter, so it appears nowhere."""
+    break_method(monkeypatch, method, bug("secret"))
+    stack = site.make(template_of(one=for_test()))
+    assert stack["stack_status"] == "CREATE_FAILED"
+    assert f"resources.one: Internal error ({bug.__name__})" in stack["stack_status_reason"]
+    assert "broken_method" in caplog.text
+    assert "secret" not in caplog.text + stack["stack_status_reason"]
+
+
+def instance(**properties: Any) -> dict[str, Any]:
+    return resource("AWS::EC2::Instance", ImageId="image", **properties)
 
 
 @pytest.mark.parametrize(
-    "mistake",
+    "definition",
     [
-        lambda: TemplateFault("x").renamed_method(),
-        lambda: pytest.renamed_constant,
-        lambda: TemplateFault("x", renamed_argument=1),
-        TemplateFault,
+        for_test(value={"contains": ["a", 5]}),
+        for_test(value={"make_url": {"query": "text"}}),
+        for_test(value={"map_replace": [{"a": 1}, {"keys": {"a": []}}]}),
+        for_test(value={"repeat": {"for_each": {"k": [[]]}, "template": {"k": 1}}}),
+        for_test(value={"str_split": [",", "a", "first"]}),
+        instance(BlockDeviceMappings=[{"Ebs": {"VolumeSize": "large"}}]),
+        instance(NetworkInterfaces=[{"DeviceIndex": 0}]),
+        instance(NovaSchedulerHints=[{"Key": "group"}]),
+        instance(Volumes=[{"Device": "/dev/vdb"}]),
+        resource("OS::Heat::SoftwareComponent", configs=[{"actions": 5, "tool": "script"}]),
+        resource("OS::Keystone::Group", roles=["admin"]),
     ],
 )
-def test_a_stale_name_or_signature_is_reraised(mistake) -> None:
-    error = raised_by(mistake)
-    with pytest.raises(type(error)):
-        reraise_programming_error(error)
+def test_a_malformed_resource_is_rejected_with_its_location(
+    site: OrchestrationHarness, definition: dict[str, Any]
+) -> None:
+    body = {"stack_name": "one", "template": template_of(one=definition)}
+    reply = site.stack("POST", "/stacks", body)
+    assert reply.status == 400
+    assert reply.body["error"]["message"].startswith("resources.one.properties")
 
 
-@pytest.mark.parametrize("value", ["secret", ["secret"], {"secret": 1}, None])
-def test_a_malformed_value_is_logged_with_its_origin_only(value, caplog) -> None:
-    reraise_programming_error(raised_by(lambda: value.get("port")["number"]))
-    assert "test_programming_errors.py" in caplog.text
-    assert "secret" not in caplog.text
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"template": 5},
+        {"template": "heat_template_version: rocky\ndescription: {on: 1}"},
+        {"files": ["a"]},
+        {"parameters": "a=b"},
+        {"environment_files": [{}]},
+        {"environment": {"encrypted_param_names": 5}},
+        {"environment": {"resource_registry": {"resources": {"one": "text"}}}},
+        {"environment": {"resource_registry": {"resources": {"one": {"hooks": 5}}}}},
+    ],
+)
+def test_a_malformed_request_returns_400(
+    site: OrchestrationHarness, fields: dict[str, Any]
+) -> None:
+    body = {"stack_name": "one", "template": template_of(one=for_test()), **fields}
+    for path in ("/stacks", "/stacks/preview", "/validate"):
+        assert site.stack("POST", path, body).status == 400
