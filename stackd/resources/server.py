@@ -26,11 +26,17 @@ from stackd.resources.base import (
     not_built,
 )
 from stackd.resources.key_pair import KeyPair
-from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import Port, group
 from stackd.resources.nova_api import BASE, NEWER, TAGGED, flavor
 from stackd.resources.rest_resource import ApiKind
+from stackd.resources.server_disks import block_device_mappings
 from stackd.resources.server_group import ServerGroup
+from stackd.resources.server_interfaces import (
+    attached_interfaces,
+    delete_implicit_ports,
+    network_request,
+    plan_interfaces,
+    sync_interfaces,
+)
 from stackd.resources.server_properties import (
     AGENT,
     CFNTOOLS,
@@ -44,13 +50,11 @@ from stackd.resources.server_properties import (
     REPLACED,
     RESIZE,
     TRANSPORTS,
-    NetworkSpec,
     allocated,
     as_texts,
     encoded,
     is_fixed,
     is_port,
-    resolve_network_spec,
 )
 from stackd.resources.volume import IMAGES, image, is_shared
 from stackd.template import user_data
@@ -193,7 +197,7 @@ class Server(ApiKind):
             "name": properties["name"] or task.generated_name(),
             "flavorRef": await flavor(task, properties["flavor"]),
             "networks": allocated(networks)
-            or [await self._interface(task, entry) for entry in networks],
+            or [await network_request(task, entry) for entry in networks],
             "metadata": as_texts(properties["metadata"]),
         }
         if properties["image"]:
@@ -209,7 +213,7 @@ class Server(ApiKind):
             body["security_groups"] = [
                 {"name": group_name} for group_name in properties["security_groups"]
             ]
-        if disks := await self._disks(task):
+        if disks := await block_device_mappings(task):
             body["block_device_mapping_v2"] = disks
         if properties["user_data_format"] == AGENT:
             task.data["secret"] = wait_conditions.secret(task)
@@ -243,153 +247,12 @@ class Server(ApiKind):
     async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
         await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
 
-    async def _interface(self, task: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
-        """Build one `networks` entry for the Compute API.
-
-        If the entry specifies more than a network and address, it uses a port. A port created here
-        is deleted with the server.
-        """
-        spec, tag = (
-            await resolve_network_spec(task, entry),
-            {"tag": entry["tag"]} if entry.get("tag") else {},
-        )
-        if (
-            spec.port
-            or spec.subnet
-            or entry.get("floating_ip")
-            or entry.get("port_extra_properties")
-        ):
-            return {"port": await self._port(task, spec, entry), **tag}
-        return {"uuid": spec.network, **tag} | ({"fixed_ip": spec.address} if spec.address else {})
-
-    async def _port(
-        self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
-    ) -> str:
-        """Return the interface's port ID, associating the entry's floating IP, if any."""
-        port = spec.port or await self._create_port(task, spec, entry)
-        if entry.get("floating_ip"):
-            path, body = f"{NETWORKS}/floatingips/{entry['floating_ip']}", {"port_id": port}
-            await task.ask("PUT", path, {"floatingip": body})
-        return port
-
-    async def _create_port(
-        self, task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
-    ) -> str:
-        """Create a port that matches `spec`, in the server's security groups."""
-        address = {"subnet_id": spec.subnet, "ip_address": spec.address}
-        port = await Port().body(task, entry.get("port_extra_properties") or {})
-        port |= {"network_id": spec.network, "name": task.generated_name()}
-        if address := {name: value for name, value in address.items() if value}:
-            port["fixed_ips"] = [address]
-        if groups := task.properties["security_groups"]:
-            port["security_groups"] = [await group(task, group_name) for group_name in groups]
-        port_id = str((await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
-        task.data["ports"] = [*task.data.get("ports", []), port_id]
-        return port_id
-
-    async def _interfaces(self, task: ResourceContext) -> list[Row]:
-        """Return the server's current interface attachments."""
-        path = f"{self.path}/{task.id}/os-interface"
-        attachments: list[Row] = (await task.ask("GET", path))["interfaceAttachments"]
-        return attachments
-
-    async def _plan_interfaces(
-        self, task: ResourceContext, networks: Sequence[Mapping[str, Any]]
-    ) -> None:
-        """Record the ports the server should have, keeping any that already match."""
-        unmatched, planned = await self._interfaces(task), []
-        places = [await resolve_network_spec(task, entry) for entry in networks]
-        for spec in places:
-            fitting = next((interface for interface in unmatched if spec.holds(interface)), None)
-            if fitting is not None:
-                unmatched.remove(fitting)
-            planned.append(None if fitting is None else fitting["port_id"])
-        task.data["interfaces"] = [
-            await self._port(task, spec._replace(port=port or spec.port), entry)
-            for port, spec, entry in zip(planned, places, networks, strict=True)
-        ]
-
-    async def _has_interfaces(self, task: ResourceContext) -> bool:
-        """Return True if the server has exactly the planned ports.
-
-        Otherwise, detach or attach one port and return False.
-        """
-        planned_ports = task.data.get("interfaces")
-        if planned_ports is None:
-            return True
-        attached_ports = [interface["port_id"] for interface in await self._interfaces(task)]
-        path = f"{self.path}/{task.id}/os-interface"
-        with contextlib.suppress(Conflict):  # The server is busy.
-            if leaving := [port_id for port_id in attached_ports if port_id not in planned_ports]:
-                await task.ask("DELETE", f"{path}/{leaving[0]}")
-                return False
-            if missing := [port_id for port_id in planned_ports if port_id not in attached_ports]:
-                body = {"interfaceAttachment": {"port_id": missing[0]}}
-                await task.ask("POST", path, body)
-                return False
-            await self._drop_ports(task, planned_ports)
-            return True
-        return False
-
-    async def _drop_ports(self, task: ResourceContext, keep: Sequence[str] = ()) -> None:
-        """Delete the ports created for this server, except those in `keep`."""
-        for port_id in task.data.get("ports", ()):
-            if port_id not in keep:
-                with contextlib.suppress(NotFound):
-                    await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
-
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the server is deleted, and then delete its implicit ports."""
         if not await super().is_deleted(task):
             return False
-        await self._drop_ports(task)
+        await delete_implicit_ports(task)
         return True
-
-    async def _disks(self, task: ResourceContext) -> list[dict[str, Any]]:
-        """Return the block device mappings of both template formats in the v2 format."""
-        disks: list[dict[str, Any]] = []
-        for mapping in task.properties["block_device_mapping"] or ():
-            source = "snapshot" if mapping.get("snapshot_id") else "volume"
-            disks.append(
-                {
-                    "device_name": mapping.get("device_name"),
-                    "source_type": source,
-                    "destination_type": "volume",
-                    "uuid": mapping.get("snapshot_id") or mapping.get("volume_id"),
-                    "boot_index": 0 if mapping.get("device_name") in {"vda", "/dev/vda"} else -1,
-                    "volume_size": mapping.get("volume_size"),
-                    "delete_on_termination": mapping.get("delete_on_termination", False),
-                }
-            )
-        for mapping in task.properties["block_device_mapping_v2"] or ():
-            sources = ("volume_id", "snapshot_id", "image", "image_id")
-            source = next((name for name in sources if mapping.get(name)), "blank")
-            uuid = mapping.get(source)
-            if source.startswith("image"):
-                uuid, source = await image(task, uuid), "image"
-            disk = {"source_type": source.removesuffix("_id"), "uuid": uuid}
-            disk |= {"destination_type": "volume", "delete_on_termination": False}
-            disk["boot_index"] = -1 if source == "blank" else 0
-            size, form = mapping.get("ephemeral_size"), mapping.get("ephemeral_format")
-            if mapping.get("swap_size"):
-                size, form = mapping["swap_size"], "swap"
-            # A local disk, taken from the flavor's allowance.
-            if source == "blank" and (size or form):
-                disk |= {"destination_type": "local", "delete_on_termination": True}
-                disk |= {"volume_size": size, "guest_format": form}
-            same = ("device_name", "device_type", "disk_bus", "boot_index", "volume_size")
-            same_too = ("volume_type", "delete_on_termination")
-            disks.append(
-                disk
-                | {
-                    name: mapping[name]
-                    for name in (*same, *same_too)
-                    if mapping.get(name) is not None
-                }
-            )
-        return [
-            {name: value for name, value in disk.items() if value is not None} for disk in disks
-        ]
 
     async def _user_data(self, task: ResourceContext, value: str) -> str:
         """Return the software config with ID `value`, or else `value` itself."""
@@ -450,7 +313,7 @@ class Server(ApiKind):
         ):
             await self._resize(task, flavor_id)
             return False
-        if not (await super().check_create_complete(task) and await self._has_interfaces(task)):
+        if not (await super().check_create_complete(task) and await sync_interfaces(task)):
             return False
         # A password change calls the host, so it runs after everything else.
         if task.data.get("password"):
@@ -474,7 +337,7 @@ class Server(ApiKind):
             await self._tag(task, task.id, changed["tags"] or [])
         if "networks" in changed:
             networks = changed["networks"] or ()
-            await self._plan_interfaces(task, () if allocated(networks) else networks)
+            await plan_interfaces(task, () if allocated(networks) else networks)
         task.data.pop("flavor", None)
         task.data["password"] = bool(changed.get("admin_pass"))
         properties, rebuild = task.properties, dict[str, Any]()
@@ -560,7 +423,7 @@ class Server(ApiKind):
         """Return the attributes, with addresses in the formats that templates use."""
         server = await self.seen(task)
         interfaces_by_mac = {
-            interface["mac_addr"]: interface for interface in await self._interfaces(task)
+            interface["mac_addr"]: interface for interface in await attached_interfaces(task)
         }
         addresses, names = {}, dict[str, str]()
         for network, entries in server["addresses"].items():
