@@ -49,31 +49,31 @@ class ReconcilePass:
     """Base class of all reconcile passes. Subclasses implement `act`."""
 
     def __init__(self, service: Service, stack: Row) -> None:
-        self._service, self._stack = service, stack
-        self._done = False
+        self.service, self.stack = service, stack
+        self.made_progress = False
         self._until_us = service.now_us() + TIME_SLICE_US
 
     async def at_all(self) -> bool:
         """Run the pass and return True if it made progress."""
-        owner = self._stack["project_id"], self._stack["user_id"]
-        async with self._service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, self._stack["id"])
-            roles = await self._service.roles_of(db, *owner)
+        owner = self.stack["project_id"], self.stack["user_id"]
+        async with self.service.database.read() as db:
+            resource_rows = await stacks.resources_of(db, self.stack["id"])
+            roles = await self.service.roles_of(db, *owner)
         try:
             if not roles:
                 await self._set_stack_status(FAILED, OWNER_HAS_NO_ROLE)
-                return self._done
+                return self.made_progress
             try:
                 await self.act(resource_rows)
             # An older release may have accepted this template.
             except TemplateFault as error:
-                secrets = self._stack["wanted"].get("secrets") or ()
+                secrets = self.stack["wanted"].get("secrets") or ()
                 await self.abort(without_secrets(error.message, secrets))
             except PROGRAMMING_ERRORS as error:
-                await self.abort(report_internal_error(error, self._stack["id"]))
+                await self.abort(report_internal_error(error, self.stack["id"]))
         except Superseded:
             return True
-        return self._done
+        return self.made_progress
 
     async def abort(self, reason: str) -> None:
         """Fail the stack, because no later pass could make progress."""
@@ -90,9 +90,9 @@ class ReconcilePass:
         Raises:
             Superseded: The stack's revision, action or status has changed since the pass began.
         """
-        async with self._service.database.together() as db:
-            now = await rows.fetch_one(db, STATE, {"stack_id": self._stack["id"]})
-            if now != {name: self._stack[name] for name in ASKED}:
+        async with self.service.database.together() as db:
+            now = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
+            if now != {name: self.stack[name] for name in ASKED}:
                 raise Superseded
             yield db
 
@@ -107,22 +107,23 @@ class ReconcilePass:
             raise Superseded
         return now
 
-    def _task(self, row: Row) -> ResourceContext:
-        return ResourceContext(self._service, self._stack, row, row["properties"])
+    def context_for(self, row: Row) -> ResourceContext:
+        """Return the context in which a resource type acts on the stored resource `row`."""
+        return ResourceContext(self.service, self.stack, row, row["properties"])
 
     def _time_slice_expired(self) -> bool:
         """Return True if this pass has made progress and used its time slice."""
-        return self._done and self._service.now_us() > self._until_us
+        return self.made_progress and self.service.now_us() > self._until_us
 
     def _timed_out(self) -> bool:
-        minutes = self._stack["timeout_min"] or TIMEOUT_MIN
-        return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
+        minutes = self.stack["timeout_min"] or TIMEOUT_MIN
+        return bool(self.service.now_us() > self.stack["begun_us"] + minutes * 60_000_000)
 
-    async def _set_resource_status(self, row: Row, **columns: Any) -> None:
+    async def set_resource_status(self, row: Row, **columns: Any) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
-            columns["reason"] = await self._service.offload(
-                stacks.without_hidden, self._stack, columns["reason"]
+            columns["reason"] = await self.service.offload(
+                stacks.without_hidden, self.stack, columns["reason"]
             )
         async with self.writing() as db:
             await self._record(db, row, **columns)
@@ -133,19 +134,19 @@ class ReconcilePass:
         """Record a result in an open transaction. `more` is merged into the resource data."""
         if more:
             columns["data"] = {**(await self.current(db, row))["data"], **more}
-        columns["updated_us"] = self._service.now_us()
+        columns["updated_us"] = self.service.now_us()
         row |= columns
         await rows.update(db, RESOURCES, row["id"], columns)
-        await stacks.note(db, self._service, self._stack, row)
-        self._done = True
+        await stacks.note(db, self.service, self.stack, row)
+        self.made_progress = True
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """Set the stack's status and reason at the end of an operation."""
         async with self.writing() as db:
             await stacks.change(
-                db, self._service, self._stack, status=status, reason=reason, **columns
+                db, self.service, self.stack, status=status, reason=reason, **columns
             )
-        self._done = True
+        self.made_progress = True
 
 
 def failure(action: str, row: Row, reason: str) -> str:

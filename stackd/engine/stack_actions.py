@@ -38,7 +38,7 @@ class StackActionPass(ReconcilePass):
 
     async def act(self, resource_rows: list[Row]) -> None:
         """Poll started resources, then start ready ones in batches while they complete."""
-        action, revision = self._stack["action"], self._stack["revision"]
+        action, revision = self.stack["action"], self.stack["revision"]
         resource_rows = [row for row in resource_rows if not row["replaced"]]
         existing = [row for row in resource_rows if exists(row) or row["revision"] == revision]
         for row in existing:
@@ -84,46 +84,46 @@ class StackActionPass(ReconcilePass):
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """End the stack action and its snapshot, on both success and failure."""
         async with self.writing() as db:
-            if self._stack["action"] == SNAPSHOT:
-                await snapshots.end(db, self._service, self._stack, status, reason)
+            if self.stack["action"] == SNAPSHOT:
+                await snapshots.end(db, self.service, self.stack, status, reason)
             elif status == FAILED:
-                await stacks.break_off(db, self._service, self._stack["id"])
+                await stacks.break_off(db, self.service, self.stack["id"])
             await super()._set_stack_status(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
-        columns: Row = {"action": self._stack["action"], "status": IN_PROGRESS}
-        columns |= {"reason": "state changed", "revision": self._stack["revision"]}
+        columns: Row = {"action": self.stack["action"], "status": IN_PROGRESS}
+        columns |= {"reason": "state changed", "revision": self.stack["revision"]}
         try:
             async with self.writing() as db:
-                task = self._task(await self.current(db, row))
+                task = self.context_for(await self.current(db, row))
                 await kind_of(row["kind"], row["name"]).act(task, columns["action"])
                 columns["data"] = task.data
                 await rows.update(db, RESOURCES, row["id"], columns)
-                await stacks.note(db, self._service, self._stack, {**row, **columns})
+                await stacks.note(db, self.service, self.stack, {**row, **columns})
             row |= columns
-            self._done = True
+            self.made_progress = True
         except Unavailable as error:
-            log.info("%s of %s waits: %s", row["name"], self._stack["name"], error.message)
+            log.info("%s of %s waits: %s", row["name"], self.stack["name"], error.message)
         except Refused as error:
             # Marking it as failed for lack of rights would cause a replacement.
             is_known = not isinstance(error, NeedsAdmin)
             columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
-            await self._set_resource_status(row, **columns)
+            await self.set_resource_status(row, **columns)
 
     async def _see_after(self, row: Row) -> None:
         try:
             if await kind_of(row["kind"], row["name"]).check_action_complete(
-                self._task(row), row["action"]
+                self.context_for(row), row["action"]
             ):
                 well = {"marked": False} if row["data"].get("marked") else None
-                await self._set_resource_status(row, status=COMPLETE, more=well)
+                await self.set_resource_status(row, status=COMPLETE, more=well)
         except Refused as error:
-            await self._set_resource_status(row, status=FAILED, reason=error.message)
+            await self.set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
-            log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
+            log.info("%s of %s: %s", row["name"], self.stack["name"], error.message)
         except PROGRAMMING_ERRORS as error:
-            reason = report_internal_error(error, self._stack["id"])
-            await self._set_resource_status(row, status=FAILED, reason=reason)
+            reason = report_internal_error(error, self.stack["id"])
+            await self.set_resource_status(row, status=FAILED, reason=reason)
 
 
 def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:

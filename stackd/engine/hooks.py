@@ -1,0 +1,44 @@
+"""Hooks, which pause a stack operation at a resource until a user clears them."""
+
+from __future__ import annotations
+
+from core.sql import rows
+from core.sql.rows import Row
+from stackd.db import stacks
+from stackd.db.stacks import (
+    COMPLETE,
+    INIT,
+    RESOURCES,
+)
+from stackd.engine.reconcile_pass import ReconcilePass
+from stackd.engine.resource_state import (
+    pause_reason,
+)
+
+
+def has_hook(stack: Row, name: str, hook: str) -> bool:
+    """Return True if the stack's environment sets `hook` on the resource `name`."""
+    environment = stacks.load_definition(stack["wanted"]).environment
+    return hook in environment.resource_setting(name, "hooks")
+
+
+async def is_paused_by_hook(
+    reconcile: ReconcilePass, hook: str, fresh: Row, row: Row | None
+) -> bool:
+    """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
+    hook_marker, data = [hook, reconcile.stack["revision"]], {} if row is None else row["data"]
+    if not has_hook(reconcile.stack, fresh["name"], hook) or data.get("cleared") == hook_marker:
+        return False
+    if data.get("hook") != hook_marker:
+        text = pause_reason(hook)
+        async with reconcile.writing() as db:
+            if row is None:
+                row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
+                row |= {"reason": text, "data": {"hook": hook_marker}, "properties": {}}
+                await rows.insert(db, RESOURCES, row)
+            else:
+                new_data = {**(await reconcile.current(db, row))["data"], "hook": hook_marker}
+                await rows.update(db, RESOURCES, row["id"], {"data": new_data})
+            await stacks.note(db, reconcile.service, reconcile.stack, {**row, "reason": text})
+        reconcile.made_progress = True
+    return True
