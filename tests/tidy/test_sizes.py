@@ -12,9 +12,6 @@ OVERSIZED = {
     "objectd/rpc/server.py",
     "objectd/wire.py",
     "proxy/encryption/store.py",
-    "stackd/cloudformation/api.py",
-    "stackd/engine/converge.py",
-    "stackd/resources/server.py",
     "store/cluster_store.py",
 }
 

@@ -1,0 +1,201 @@
+"""CloudFormation actions that create, describe, execute and delete change sets."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import msgspec
+
+from core.api.call import ApiRequest
+from core.api.query_protocol import QueryFault, invalid
+from core.sql import rows
+from core.sql.rows import Row
+from stackd.admin_rights import givers
+from stackd.api.view import designed
+from stackd.cloudformation import change_sets, view
+from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
+from stackd.cloudformation.names import change_set_arn
+from stackd.cloudformation.params import (
+    Params,
+    changes_nothing,
+    disables_rollback,
+    is_true,
+    request_body,
+    reusable_stack,
+)
+from stackd.db import exports, stacks
+from stackd.service import Service
+from stackd.template.definition import ResolvedTemplate, StackDefinition, received
+from stackd.template.yaql_client import Expressions
+from stackd.validation import preview
+
+SET_NAME = re.compile(r"[a-zA-Z][-a-zA-Z0-9]{0,127}")
+
+
+class ChangeSetActions:
+    """Handlers for the change set actions."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database, self._region = service.database, service.region
+
+    async def create_change_set(self, call: ApiRequest, params: Params) -> Params:
+        """Handle CreateChangeSet, which previews an update or a new stack."""
+        name, kind = str(params.get("ChangeSetName")), params.get("ChangeSetType") or "UPDATE"
+        if SET_NAME.fullmatch(name) is None:
+            raise invalid(
+                "ChangeSetName must start with a letter and contain only letters, digits and "
+                "hyphens"
+            )
+        if kind not in {"CREATE", "UPDATE"}:
+            raise invalid(f"ChangeSetType {str(kind)[:40]} is not supported")
+        if is_true(params.get("IncludeNestedStacks")):
+            raise invalid("IncludeNestedStacks is not supported")
+        row = await self._reviewed(call, params, is_new=kind == "CREATE")
+        body = request_body(params, row and reusable_stack(call, row))
+        if "OnStackFailure" in params:
+            body["disable_rollback"] = disables_rollback(params["OnStackFailure"])
+        elif kind == "CREATE":
+            body["disable_rollback"] = False
+        parts = [body["admins"]] if "admins" in body else []
+        body["admins"] = givers(call.identity, call.identity.project_id, *parts)
+        body["hiders"] = givers(call.identity, call.identity.project_id)
+        definition = await self._service.offload(received, body)
+        if row is None:
+            preview_body, project_id = (
+                {**body, "stack_name": params["StackName"]},
+                call.identity.project_id,
+            )
+            await call_orchestration(self._service, call, "POST", "stacks/preview", preview_body)
+            with_imports = await exports.with_imports_and_region(
+                self._service, project_id, definition
+            )
+            changes = await self._service.offload(
+                _first_changes, project_id, params["StackName"], with_imports
+            )
+        else:
+            path = f"stacks/{row['id']}/{row['id']}/preview"
+            changes = view.changes(
+                (await call_orchestration(self._service, call, "PUT", path, body))[
+                    "resource_changes"
+                ]
+            )
+            if not changes and not await self._service.offload(changes_nothing, row, body):
+                changes = [{"Type": "Resource"}]  # Only the outputs change.
+        about = {"kind": kind, "description": str(params.get("Description") or "")}
+        async with self._database.write() as db:
+            if row is None:
+                row = self._new(call, params["StackName"], body, definition)
+                await stacks.insert(db, self._service, row)
+            change_set_row = await change_sets.insert(
+                db, self._service, row, name, body, changes, **about
+            )
+        arn = change_set_arn(name, change_set_row["id"], row["project_id"], self._region)
+        return {"Id": arn, "StackId": view.arn_of(row, self._region)}
+
+    async def _reviewed(self, call: ApiRequest, params: Params, *, is_new: bool) -> Row | None:
+        """Return the stack that a change set targets, or None for a new stack.
+
+        Raises:
+            QueryFault: The stack's existence does not match the change set type.
+        """
+        async with self._database.read() as db:
+            try:
+                row = await find_stack(db, call, params.get("StackName"))
+            except QueryFault:
+                if not is_new or not params.get("StackName"):
+                    raise
+                return None
+        if is_new and row["action"] != stacks.INIT:
+            text = (
+                f"Stack [{row['name']}] already exists and cannot be created again with the "
+                "changeSet"
+            )
+            raise invalid(text)
+        return row
+
+    def _new(self, call: ApiRequest, name: str, body: Row, definition: StackDefinition) -> Row:
+        """Build a row for a stack in review, which has only a change set."""
+        identity = call.identity
+        return stacks.new_row(
+            self._service,
+            name,
+            identity.project_id,
+            identity.user_id,
+            user_name=identity.user_name,
+            action=stacks.INIT,
+            status=stacks.COMPLETE,
+            reason="User Initiated",
+            wanted=msgspec.to_builtins(definition),
+            tags=body.get("tags", []),
+            disable_rollback=False,
+        )
+
+    async def _change_set(self, call: ApiRequest, params: Params) -> tuple[Row, Row]:
+        """Return the requested change set and its stack. Raises QueryFault if not found."""
+        name = str(params.get("ChangeSetName"))
+        async with self._database.read() as db:
+            owner = None
+            if params.get("StackName"):
+                owner = await find_stack(db, call, params["StackName"])
+            row = await change_sets.get(db, name, None if owner is None else owner["id"])
+            try:
+                return row, await find_stack(db, call, row["stack_id"])
+            except QueryFault:  # The change set belongs to another project.
+                text = f"ChangeSet [{name[:500]}] does not exist"
+                raise QueryFault("ChangeSetNotFound", text, 404) from None
+
+    async def describe_change_set(self, call: ApiRequest, params: Params) -> Params:
+        """Handle DescribeChangeSet."""
+        row, owner = await self._change_set(call, params)
+        definition = msgspec.to_builtins(await self._service.offload(received, row["request"]))
+        updated_row = {**owner, "wanted": {**owner["wanted"], **definition, "imports": {}}}
+        design = await self._service.offload(designed, updated_row)
+        return {
+            **view.change_set(owner, row, self._region),
+            "Parameters": [] if design is None else view.parameters(design),
+            "Tags": view.tags_of({"tags": row["request"].get("tags", owner["tags"])}),
+            "Changes": [change for change in row["changes"] if "ResourceChange" in change],
+        }
+
+    async def list_change_sets(self, call: ApiRequest, params: Params) -> Params:
+        """Handle ListChangeSets."""
+        async with self._database.read() as db:
+            owner = await find_stack(db, call, params.get("StackName"))
+            change_set_rows = await change_sets.of_stack(db, owner["id"])
+        return {"Summaries": [view.change_set(owner, row, self._region) for row in change_set_rows]}
+
+    async def delete_change_set(self, call: ApiRequest, params: Params) -> Params:
+        """Handle DeleteChangeSet."""
+        row, _ = await self._change_set(call, params)
+        async with self._database.write() as db:
+            table = change_sets.TABLE
+            await rows.delete(db, table, table.c.id == row["id"])
+        return {}
+
+    async def execute_change_set(self, call: ApiRequest, params: Params) -> Params:
+        """Handle ExecuteChangeSet, if the stack has not changed since the preview."""
+        row, owner = await self._change_set(call, params)
+        arn = change_set_arn(row["name"], row["id"], owner["project_id"], self._region)
+        if row["execution"] != change_sets.AVAILABLE or row["revision"] != owner["revision"]:
+            status = row["status"] if row["revision"] == owner["revision"] else "OBSOLETE"
+            text = f"ChangeSet [{arn}] cannot be executed in its current status of [{status}]"
+            raise QueryFault("InvalidChangeSetStatus", text)
+        body = dict(row["request"])
+        if "DisableRollback" in params:
+            body["disable_rollback"] = is_true(params["DisableRollback"])
+        await update_stack(self._service, call, owner, body)
+        async with self._database.write() as db:
+            await change_sets.forget(db, owner["id"])
+        return {}
+
+
+def _first_changes(project_id: str, name: str, definition: StackDefinition) -> list[dict[str, Any]]:
+    """Return the change list for a new stack, in which every resource is added."""
+    design = ResolvedTemplate(
+        definition,
+        stacks.facts_of({"id": "", "name": name, "project_id": project_id}),
+        evaluate=Expressions(),
+    )
+    return view.changes(preview.changes(design, []))

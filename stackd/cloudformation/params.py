@@ -1,0 +1,99 @@
+"""Parameters of CloudFormation actions, and their conversion to Orchestration API requests."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from core.api.call import ApiRequest
+from core.api.query_protocol import invalid
+from core.sql.rows import Row
+from stackd.admin_rights import is_closed
+from stackd.db import stacks
+from stackd.template.definition import without_hidden
+from stackd.template.hot import loaded
+
+FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # Maps OnFailure to `disable_rollback`.
+
+# List parameters whose members are structures, each with its required field.
+STRUCTURE_LISTS = {"Parameters": "ParameterKey", "Tags": "Key"}
+STRING_LISTS = {"Capabilities", "StackStatusFilter"}
+
+Params = dict[str, Any]
+
+
+def request_body(params: Params, former: Row | None) -> Row:
+    """Convert CloudFormation parameters to an Orchestration API request body.
+
+    Raises:
+        QueryFault: No template was specified.
+    """
+    previous = former["wanted"] if former is not None else None
+    template: Any = params.get("TemplateBody")
+    if is_true(params.get("UsePreviousTemplate")) and previous is not None:
+        template = previous["template"]
+    if not template:
+        raise invalid("Either Template URL or Template Body must be specified.")
+    before = previous["environment"]["parameters"] if previous is not None else {}
+    parameters = {}
+    keeps = is_true(params.get("UsePreviousTemplate"))
+    for parameter in params.get("Parameters") or ():
+        keeps |= is_true(parameter.get("UsePreviousValue"))
+        name = parameter["ParameterKey"]
+        if not is_true(parameter.get("UsePreviousValue")):
+            parameters[name] = parameter.get("ParameterValue", "")
+        elif name in before:
+            parameters[name] = before[name]
+    body = {"template": template, "parameters": parameters}
+    if params.get("TemplateURL"):
+        body["admins"] = ()  # Any project member could have written that object.
+    elif previous is not None and keeps:
+        body["admins"] = previous.get("admins", ())
+    if params.get("Tags"):
+        body["tags"] = [f"{tag['Key']}={tag.get('Value', '')}" for tag in params["Tags"]]
+    return body
+
+
+def reusable_stack(call: ApiRequest, row: Row) -> Row:
+    """Return a stack row without the hidden values that the caller may not reuse."""
+    if is_closed(row["wanted"], call.identity, row["project_id"]):
+        return {**row, "wanted": without_hidden(row["wanted"])}
+    return row
+
+
+def check_parameter(name: str, value: Any) -> None:
+    """Raise QueryFault if a parameter is not the string or list that the API defines."""
+    if not value:
+        return
+    if key := STRUCTURE_LISTS.get(name):
+        if not isinstance(value, list) or not all(
+            isinstance(member, dict) and isinstance(member.get(key), str) for member in value
+        ):
+            raise invalid(f"{name} must be a list whose members have a {key}")
+    elif name not in STRING_LISTS and not isinstance(value, str):
+        raise invalid(f"{name[:80]} must be a single value")
+
+
+def is_true(value: Any) -> bool:
+    """Return True if a boolean parameter is set to true."""
+    return str(value).lower() == "true"
+
+
+def disables_rollback(value: Any) -> bool:
+    """Convert `OnFailure` to `disable_rollback`. Raises QueryFault if it is unsupported."""
+    if value not in FAILURES:
+        raise invalid(f"{str(value)[:40]} is not supported: use one of {', '.join(FAILURES)}")
+    return FAILURES[value]
+
+
+def changes_nothing(row: Row, body: Row) -> bool:
+    """Return True if a request would not change the stack."""
+    template = body["template"]
+    template = loaded(template) if isinstance(template, str) else template
+    definition = row["wanted"]
+    return bool(
+        template == definition["template"]
+        and {name: str(value) for name, value in body["parameters"].items()}
+        == {name: str(value) for name, value in definition["environment"]["parameters"].items()}
+        and body.get("tags", row["tags"]) == row["tags"]
+        and row["action"] != stacks.INIT
+    )
