@@ -44,7 +44,7 @@ async def export_stack(db: Connection, row: Row) -> Row:
             resources[resource["name"]]["resources"] = more["resources"]
     return {
         **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
-        **{name: row["wanted"][name] for name in PARTS},
+        **{name: row["definition"][name] for name in PARTS},
         "stack_user_project_id": row["project_id"],
         "resources": resources,
     }
@@ -101,7 +101,7 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
             "stack_id": stack["id"],
             "name": str(name)[:255],
             "type": str(resource.get("type"))[:255],
-            "kind": "OS::Heat::None",
+            "resolved_type": "OS::Heat::None",
             "physical_id": str(resource.get("resource_id") or NESTED_STACK)[:255],
             "action": stacks.INIT,
             "status": stacks.COMPLETE,
@@ -112,11 +112,11 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
             "properties": {},
             "attributes": {},
             "metadata": {},
-            "needs": [],
+            "requires": [],
             "data": {
                 **_adoptable_data(resource, name),
                 **({"within": resource["resources"]} if resource.get("resources") else {}),
-                admin_rights.LENT: not stack["wanted"].get("admins"),
+                admin_rights.LENT: not stack["definition"].get("admins"),
             },
             "created_us": now_us,
             "updated_us": now_us,

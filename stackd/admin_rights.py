@@ -43,4 +43,4 @@ def admins_of(stack: Row) -> Admins:
     The result is empty if another user contributed to the operation.
     """
     part = "removers" if stack["action"] == "DELETE" else "admins"
-    return tuple(stack["wanted"].get(part) or ())
+    return tuple(stack["definition"].get(part) or ())

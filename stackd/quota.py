@@ -55,8 +55,8 @@ async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
     """Return True if the project's quota allows `more_bytes` more."""
     table = stack.stack
     alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.brief).where(*alive))
-    used_bytes = sum(row["brief"].get("bytes", 0) * KEPT for row in stack_rows)
+    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.summary).where(*alive))
+    used_bytes = sum(row["summary"].get("bytes", 0) * KEPT for row in stack_rows)
     for other in (snapshot.snapshot, change_set.change_set):
         in_project = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))
         used_bytes += int(

@@ -53,12 +53,12 @@ class Record:
     ) -> None:
         now = await billable_resources(db, kind, names)
         now_us = self._service.now_us()
-        same = (usage.c.kind == kind, usage.c.thing_id.in_(sorted(names)))
+        same = (usage.c.kind == kind, usage.c.resource_id.in_(sorted(names)))
         usage_rows = await rows.fetch_all(db, sa.select(usage).where(*same))
-        open_rows = {row["thing_id"]: row for row in usage_rows if row["end_us"] is None}
+        open_rows = {row["resource_id"]: row for row in usage_rows if row["end_us"] is None}
         before: dict[str, list[Row]] = {}
         for row in usage_rows:
-            before.setdefault(row["thing_id"], []).append(row)
+            before.setdefault(row["resource_id"], []).append(row)
         for name in sorted(names):
             holding = now.get(name)
             if _is_so(open_rows.get(name), holding):
@@ -80,7 +80,7 @@ class Record:
             **holding.facts,
             "id": self._service.new_id(),
             "kind": kind,
-            "thing_id": name,
+            "resource_id": name,
             "name": holding.name[:NAME_CHARS],
             "project_name": "" if owner is None else owner["name"],
             "start_us": start_us,
@@ -109,7 +109,7 @@ class Record:
             async with self._database.read() as db:
                 now = await billable_resources(db, kind)
                 lasts = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                open_rows = {row["thing_id"]: row for row in await rows.fetch_all(db, lasts)}
+                open_rows = {row["resource_id"]: row for row in await rows.fetch_all(db, lasts)}
             wrong = [
                 name
                 for name in sorted(now.keys() | open_rows.keys())

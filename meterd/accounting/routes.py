@@ -43,7 +43,7 @@ def render_charges(
     names = "kind", "name", "project_id", "project_name", "product", "quantity", "details"
     for charge in prices.charges(row, start_us, end_us, price_table):
         yield {
-            "id": row["thing_id"],
+            "id": row["resource_id"],
             **{name: row[name] for name in names},
             "start": instant_text(charge.start_us),
             "end": instant_text(charge.end_us),

@@ -196,5 +196,5 @@ async def set_state(db: Connection, service: Service, row: Row, state: str, by: 
 
 async def remove(db: Connection, name: str) -> None:
     """Delete an alarm with its history and pending notifications."""
-    await rows.delete(db, tables.work, tables.work.c.subject_id == name)
+    await rows.delete(db, tables.alarm_job, tables.alarm_job.c.subject_id == name)
     await rows.delete(db, TABLE, TABLE.c.id == name)

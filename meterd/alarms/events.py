@@ -27,7 +27,7 @@ from meterd.alarms.event import decided, matches
 from meterd.alarms.event_types import CHANGED, KINDS, traits_of
 from meterd.alarms.notifier import JOBS, nothing
 from meterd.service import Service
-from meterd.tables.alarm import work
+from meterd.tables.alarm import alarm_job
 
 KIND = "alarm.event"
 AT_ONCE = 20  # Alarms per transaction.
@@ -86,7 +86,7 @@ async def raise_all(service: Service, row: Row) -> Finish:
             await occurred(db, service, alarms, event, row["created_us"])
             after = alarms[-1]["id"]
             parameters = {"parameters": {"event": event, "after": after}}
-            await rows.update(db, work, row["id"], parameters)
+            await rows.update(db, alarm_job, row["id"], parameters)
 
 
 async def occurred(

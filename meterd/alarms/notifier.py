@@ -26,7 +26,7 @@ from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.collection.settings import file_in
 from meterd.service import Service
-from meterd.tables.alarm import work
+from meterd.tables.alarm import alarm_job
 
 log = logging.getLogger("ringstack.alarms")
 
@@ -40,7 +40,7 @@ WAITING_MAX, PROJECT_WAITING_MAX = (
 MINUTE_US = 60_000_000
 # The resolved address is omitted, so that tenants cannot probe the operator's internal names.
 NOT_ALLOWED = "its host has an address that is not public, or a port that is not allowed"
-JOBS = JobQueue(work, alone=(KIND,))
+JOBS = JobQueue(alarm_job, alone=(KIND,))
 
 
 async def announce(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
@@ -82,9 +82,9 @@ async def announce(db: Connection, service: Service, alarm: Row, decision: Decis
 
 
 async def _is_full(db: Connection, alarm: Row) -> bool:
-    waiting = work, work.c.kind == KIND, work.c.project_id == alarm["project_id"]
+    waiting = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
     return (
-        await rows.count(db, *waiting, work.c.subject_id == alarm["id"]) >= WAITING_MAX
+        await rows.count(db, *waiting, alarm_job.c.subject_id == alarm["id"]) >= WAITING_MAX
         or await rows.count(db, *waiting) >= PROJECT_WAITING_MAX
     )
 
@@ -106,7 +106,7 @@ async def notify(service: Service, row: Row) -> Finish:
         left.remove(url)
         async with service.database.write() as db:
             parameters = {"parameters": {"urls": left, "told": payload}}
-            await rows.update(db, work, row["id"], parameters)
+            await rows.update(db, alarm_job, row["id"], parameters)
             if reason:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
     if failures:
@@ -126,7 +126,7 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
         "the target was unreachable or did not accept the notification for "
         f"{DEADLINE_S // 60} minutes"
     )
-    now = await rows.by_id(db, work, row["id"])
+    now = await rows.by_id(db, alarm_job, row["id"])
     for url in now["parameters"]["urls"] if now else ():
         await alarms.record_failure(db, service, row["subject_id"], url, message)
 

@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.rows import Row
 from meterd.service import Service
-from meterd.tables.usage import turn
+from meterd.tables.usage import periodic_lease
 
 SECOND_US = 1_000_000
 
@@ -19,7 +19,7 @@ async def take(service: Service, name: str, every_s: int) -> bool:
         Unavailable: The database is unavailable.
     """
     now_us, every_us = service.now_us(), every_s * SECOND_US
-    same = sa.select(turn).where(turn.c.id == name)
+    same = sa.select(periodic_lease).where(periodic_lease.c.id == name)
     # Usually the task is not due, so avoid taking the write lock.
     async with service.database.read() as db:
         if not _is_due(await rows.fetch_one(db, same), now_us, every_us):
@@ -30,9 +30,9 @@ async def take(service: Service, name: str, every_s: int) -> bool:
         if not _is_due(row, now_us, every_us):
             return False
         if row is None:
-            await rows.insert(db, turn, {"id": name, "due_us": due_us})
+            await rows.insert(db, periodic_lease, {"id": name, "due_us": due_us})
         else:
-            await rows.update(db, turn, name, {"due_us": due_us})
+            await rows.update(db, periodic_lease, name, {"due_us": due_us})
     return True
 
 

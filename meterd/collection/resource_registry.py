@@ -259,9 +259,9 @@ class ResourceRegistry:
             await rows.insert(db, types, {"name": name, "attributes": attributes_of(name)})
 
     async def _add_metrics(
-        self, db: Connection, thing_id: str, names: Collection[str]
+        self, db: Connection, resource_id: str, names: Collection[str]
     ) -> list[str]:
-        same = (METRICS.c.resource_id == thing_id, METRICS.c.name.in_(names))
+        same = (METRICS.c.resource_id == resource_id, METRICS.c.name.in_(names))
         conflicting_ids = [
             row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*same))
         ]
@@ -283,7 +283,7 @@ class ResourceRegistry:
                     **MADE_BY,
                     "id": self._service.new_id(),
                     "archive_policy_name": policy,
-                    "resource_id": thing_id,
+                    "resource_id": resource_id,
                     "name": name,
                     "unit": UNITS[name],
                 }

@@ -62,4 +62,4 @@ quota = sa.Table(
     "meter_alarm_quota", metadata, id_column("project_id"), number_column("alarms_max")
 )
 
-work = job_table("meter_alarm_work", metadata)
+alarm_job = job_table("meter_alarm_job", metadata)

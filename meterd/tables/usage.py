@@ -20,8 +20,8 @@ usage = sa.Table(
     "meter_usage",
     metadata,
     id_column(),
-    text_column("kind"),  # See `meterd.usage.kinds`.
-    text_column("thing_id"),
+    text_column("kind"),  # See `meterd.accounting.billable_resources`.
+    text_column("resource_id"),
     text_column("name", NAME_CHARS),
     text_column("project_id"),
     text_column("project_name", NAME_CHARS),
@@ -30,13 +30,13 @@ usage = sa.Table(
     object_column("details"),
     time_column("start_us"),
     time_column("end_us", nullable=True),  # Null while the period is still open.
-    sa.Index(None, "kind", "thing_id"),
+    sa.Index(None, "kind", "resource_id"),
     sa.Index(None, "end_us"),
     sa.Index(None, "project_id"),
 )
 
-turn = sa.Table(
-    "meter_turn",
+periodic_lease = sa.Table(
+    "meter_periodic_lease",
     metadata,
     id_column(),
     time_column("due_us"),

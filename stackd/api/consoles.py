@@ -31,7 +31,11 @@ async def with_consoles(
     results = []
     for row in resource_rows:
         kind, console_attributes = (
-            KINDS.get(row["properties"].get("kind") if row["kind"] == OUTSIDE else row["kind"]),
+            KINDS.get(
+                row["properties"].get("resolved_type")
+                if row["resolved_type"] == OUTSIDE
+                else row["resolved_type"]
+            ),
             dict[str, Any](),
         )
         if row["name"] in requested and row["physical_id"] and isinstance(kind, Server):

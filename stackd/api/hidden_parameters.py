@@ -37,7 +37,7 @@ async def withholds(db: Connection, call: ApiRequest, row: Row) -> bool:
 
     Current and past hidden parameters count, including those of parent and nested stacks.
     """
-    if not only_reads(call) and not is_closed(row["wanted"], call.identity, row["project_id"]):
+    if not only_reads(call) and not is_closed(row["definition"], call.identity, row["project_id"]):
         return False
     return await stacks.hides(db, row["root_id"])
 
@@ -52,7 +52,7 @@ async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]
 
     A nested stack's template may contain values from its parent.
     """
-    raw_template: dict[str, Any] = row["wanted"]["template"]
+    raw_template: dict[str, Any] = row["definition"]["template"]
     if await may_derive_from_hidden(db, call, row):
         return withheld(raw_template)
     return without_defaults(raw_template) if only_reads(call) else raw_template
@@ -63,7 +63,7 @@ async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> 
 
     This applies if another stack supplied them, even if that stack no longer owns it.
     """
-    is_given = row["owner_id"] is not None or bool(row["wanted"].get("facade"))
+    is_given = row["owner_id"] is not None or bool(row["definition"].get("facade"))
     return is_given and await withholds(db, call, row)
 
 

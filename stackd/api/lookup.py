@@ -56,7 +56,7 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
         call.allow(of={"project_id": row["project_id"]})
     if row["owner_id"] is not None:
         root = await stacks.get(db, row["root_id"])
-        row = stacks.with_files(row, root["wanted"]["files"])
+        row = stacks.with_files(row, root["definition"]["files"])
     return row
 
 

@@ -89,7 +89,7 @@ class Resources:
         detail = call.query.flag("with_detail")
         users = defaultdict[tuple[str, str], set[str]](set)
         for owner, resource in owned_resources:
-            for need in resource["needs"]:
+            for need in resource["requires"]:
                 users[owner["id"], need].add(resource["name"])
         return {
             "resources": [
@@ -134,7 +134,7 @@ class Resources:
                 row = _without_values(row)
         document = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
         document["required_by"] = sorted(
-            other["name"] for other in resource_rows if row["name"] in other["needs"]
+            other["name"] for other in resource_rows if row["name"] in other["requires"]
         )
         return {"resource": document}
 
@@ -148,7 +148,7 @@ class Resources:
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
                 task = ResourceContext(self._service, owner, row, row["properties"])
-                resource_metadata = await kind_of(row["kind"], row["name"]).read(db, task)
+                resource_metadata = await kind_of(row["resolved_type"], row["name"]).read(db, task)
                 resource_metadata["deployments"] = [
                     hidden_parameters.config(call, config)
                     for config in resource_metadata["deployments"]
@@ -170,7 +170,7 @@ class Resources:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
                 )
-            is_admins = kind_of(row["kind"], row["name"]).for_admins and admins_of(owner)
+            is_admins = kind_of(row["resolved_type"], row["name"]).for_admins and admins_of(owner)
             if is_admins and not givers(call.identity, owner["project_id"]):
                 text = (
                     f"{row['name']} can only be marked by an administrator, because marking "
@@ -238,7 +238,7 @@ class Resources:
         async with self._database.read() as db:
             owner = await stacks.get(db, row["stack_id"])
             task = ResourceContext(self._service, owner, row, row["properties"])
-            return await kind_of(row["kind"], row["name"]).read(db, task)
+            return await kind_of(row["resolved_type"], row["name"]).read(db, task)
 
     async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
@@ -255,7 +255,7 @@ class Resources:
         """
         async with self._database.read() as db:
             owner = await stacks.get(db, resource["stack_id"])
-        _, reason = kind_of(resource["kind"], resource["name"]).handle_signal(
+        _, reason = kind_of(resource["resolved_type"], resource["name"]).handle_signal(
             resource["data"], payload
         )
         masked_reason = await self._service.offload(stacks.without_hidden, owner, reason)
@@ -273,7 +273,7 @@ class Resources:
         A non-empty `instead` replaces the event's reason. Raises Fault 400 for an invalid signal.
         """
         owner = await stacks.get(db, row["stack_id"])
-        kind = kind_of(row["kind"], row["name"])
+        kind = kind_of(row["resolved_type"], row["name"])
         data, reason = kind.handle_signal(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
         await kind.apply_signal(
@@ -360,11 +360,11 @@ class Resources:
                 columns = self._round(row, ROUNDS[action])
             else:
                 columns = _cancelled(row, goes_back=action == "cancel_update")
-                if "wanted" in columns and not givers(call.identity, row["project_id"]):
-                    columns["wanted"] = {**columns["wanted"], "admins": ()}
+                if "definition" in columns and not givers(call.identity, row["project_id"]):
+                    columns["definition"] = {**columns["definition"], "admins": ()}
                 await self._stop(db, row, columns)
             if columns:
-                columns |= {"revision": row["revision"] + 1, "begun_us": self._service.now_us()}
+                columns |= {"revision": row["revision"] + 1, "started_us": self._service.now_us()}
                 row = await stacks.change(db, self._service, row, **columns)
                 await stacks.enqueue(db, self._service, row)
         return ApiResponse(None)
@@ -374,7 +374,7 @@ class Resources:
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
             return
-        if "wanted" in columns:
+        if "definition" in columns:
             await rollback.undo(db, row["id"])
         else:
             await self._stop_removals(db, row["id"])
@@ -398,7 +398,7 @@ class Resources:
         for resource in await rows.fetch_all(db, deleting):
             its = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
             inner = await rows.fetch_one(db, stacks.TABLE.select().where(*its))
-            if kind_of(resource["kind"], resource["name"]).only_waits and not (
+            if kind_of(resource["resolved_type"], resource["name"]).only_waits and not (
                 inner and inner["deleted_us"]
             ):
                 await rows.update(db, stacks.RESOURCES, resource["id"], ended)
@@ -518,5 +518,5 @@ def _cancelled(row: Row, *, goes_back: bool) -> Row:
             "the old resources. Wait for it to finish, or cancel it without rollback."
         )
     if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
-        return {"action": stacks.ROLLBACK, "reason": text, "wanted": row["former"]}
+        return {"action": stacks.ROLLBACK, "reason": text, "definition": row["previous_definition"]}
     return {"status": stacks.FAILED, "reason": text}

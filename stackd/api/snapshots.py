@@ -77,7 +77,9 @@ class Snapshots:
             stack, row = await self._load_addressed(db, call)
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
             member_data = await self._service.offload(hidden_parameters.handed_over, row["data"])
-            row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, member_data)
+            row["data"] = await self._service.offload(
+                masked, {"definition": row["data"]}, member_data
+            )
         return {"snapshot": render_snapshot(row)}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -94,7 +96,7 @@ class Snapshots:
 
     async def _begin(self, db: Connection, stack: Row, action: str, **columns: Any) -> None:
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
-        columns |= {"revision": stack["revision"] + 1, "begun_us": self._service.now_us()}
+        columns |= {"revision": stack["revision"] + 1, "started_us": self._service.now_us()}
         columns["reason"] = f"Stack {action} started"
         stack = await stacks.change(db, self._service, stack, **columns)
         await stacks.enqueue(db, self._service, stack)
@@ -105,9 +107,9 @@ class Snapshots:
             stack, row = await self._load_addressed(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still in progress.")
-            if row["id"] == restore.of(stack["former"]).get("id"):
+            if row["id"] == restore.of(stack["previous_definition"]).get("id"):
                 check_not_in_progress(stack)  # A rollback may still need this snapshot.
-            if row["id"] == restore.of(stack["wanted"]).get("id"):
+            if row["id"] == restore.of(stack["definition"]).get("id"):
                 check_not_in_progress(stack)
                 await rollback.restore_replaced(
                     db, stack["id"], lambda new, _: restore.is_unready(new)
@@ -128,7 +130,7 @@ class Snapshots:
         definition |= {"admins": admins, "region": self._service.region}
         definition["restoring"] = restore.order(row, self._service.new_id())
         try:
-            await self._service.offload(checked, self._service, {**stack, "wanted": definition})
+            await self._service.offload(checked, self._service, {**stack, "definition": definition})
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:
@@ -138,7 +140,10 @@ class Snapshots:
                 text_ = "Restoring a stack when it is suspended is not supported: resume it first."
                 raise StackFault(400, "NotSupported", text_)
             await change_owner(self._service, db, call, stack)
-            former = {"wanted": definition, "former": restore.stopped(stack["wanted"])}
+            former = {
+                "definition": definition,
+                "previous_definition": restore.stopped(stack["definition"]),
+            }
             await self._begin(db, stack, stacks.RESTORE, **former)
         return ApiResponse(None)
 
@@ -146,12 +151,14 @@ class Snapshots:
 async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
     text_ = ""
-    if is_amazon(stack["wanted"]["template"]):
+    if is_amazon(stack["definition"]["template"]):
         text_ = "Snapshots of stacks with CloudFormation templates are not supported"
     for resource in await snapshots.all_in(db, stack["id"]):
-        if resource["kind"].startswith(NOT_KEPT):
+        if resource["resolved_type"].startswith(NOT_KEPT):
             text_ = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
-        if resource["kind"] == "OS::Nova::Server" and creates_volumes(resource["properties"]):
+        if resource["resolved_type"] == "OS::Nova::Server" and creates_volumes(
+            resource["properties"]
+        ):
             text_ = (
                 "Snapshots of volumes that are not stack resources are not supported: "
                 f"{resource['name']}"

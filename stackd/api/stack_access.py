@@ -24,14 +24,14 @@ CHANGES = (stacks.CREATE, stacks.UPDATE)
 
 def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
     """Return a stack export, masked if the stack hides values from the caller."""
-    is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
+    is_whole = not is_closed(row["definition"], call.identity, row["project_id"])
     return exported if is_whole else view.masked(row, hidden_parameters.handed_over(exported))
 
 
 def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
     """Return a 400 error for a stack update, with hidden values masked for the caller."""
-    is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
-    secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
+    is_hidden = is_closed(row["definition"], call.identity, row["project_id"])
+    secrets = secrets_of(stacks.load_definition(row["definition"])) if is_hidden else ()
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 

@@ -239,12 +239,12 @@ class Stacks:
         )
         try:
             definition = await self._wanted(call, body)
-            row["wanted"] = msgspec.to_builtins(definition)
+            row["definition"] = msgspec.to_builtins(definition)
             design = await self._service.offload(checked, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), design
             )
-            row["wanted"] = await self._noted(call, definition, design)
+            row["definition"] = await self._noted(call, definition, design)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, design
@@ -259,9 +259,9 @@ class Stacks:
         document = await self._service.offload(
             view.full, call, {**row, "id": NOBODY}, design, NOTHING
         )
-        secrets = await self._service.offload(secrets_of, stacks.load_definition(row["wanted"]))
+        secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
         resource_previews = await self._service.offload(
-            view.masked, {"wanted": {"secrets": secrets}}, resource_previews
+            view.masked, {"definition": {"secrets": secrets}}, resource_previews
         )
         return {"stack": {**document, "resources": resource_previews}}
 
@@ -281,7 +281,7 @@ class Stacks:
         """Validate an update request and return the resulting change. Raises Fault 400."""
         stacks.check_outermost(row)
         body = call.body
-        stored = row["wanted"]
+        stored = row["definition"]
         if SOURCES & body.keys() and is_closed(stored, call.identity, row["project_id"]):
             # A member's template could output the hidden values.
             stored = await self._service.offload(
@@ -297,9 +297,9 @@ class Stacks:
                 getattr(requested, part) == getattr(former, part) for part in abandon_adopt.PARTS
             )
             # An update that changes nothing else resumes a failed restore.
-            left = row["wanted"] if patch and is_same else restore.stopped(row["wanted"])
+            left = row["definition"] if patch and is_same else restore.stopped(row["definition"])
             requested = msgspec.structs.replace(requested, restoring=restore.of(left))
-            updated_row = {**row, "wanted": msgspec.to_builtins(requested)}
+            updated_row = {**row, "definition": msgspec.to_builtins(requested)}
             design = await self._service.offload(checked, self._service, updated_row)
             if (before := await self._service.offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
@@ -335,7 +335,12 @@ class Stacks:
             raise stacks.absent(row["id"])
         change = await self._changed(call, row, resource_rows)
         try:
-            updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
+            updated_row = {
+                **row,
+                **owner_columns,
+                "action": stacks.UPDATE,
+                "definition": change.wanted,
+            }
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
             raise await self._service.offload(masked_error, call, row, error) from None
@@ -361,15 +366,19 @@ class Stacks:
             owner_columns = await new_owner_columns(self._service, db, call, row)
         change = await self._changed(call, row, resource_rows)
         try:
-            updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
+            updated = {**row, **owner_columns, "action": stacks.UPDATE, "definition": change.wanted}
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
             raise await self._service.offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
             is_changed = check_change(row)
-            former = row["former"] if is_changed and row["former"] else row["wanted"]
-            is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
+            former = (
+                row["previous_definition"]
+                if is_changed and row["previous_definition"]
+                else row["definition"]
+            )
+            is_other = restore.of(row["definition"]) != restore.of(before["definition"])
             if row["revision"] != before["revision"] or is_other:
                 raise StackFault(
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
@@ -380,14 +389,14 @@ class Stacks:
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
-                "wanted": change.wanted,
-                "former": None if is_new else restore.stopped(former),
+                "definition": change.wanted,
+                "previous_definition": None if is_new else restore.stopped(former),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",
                 "revision": row["revision"] + 1,
                 "updated_us": now_us,
-                "begun_us": now_us,
+                "started_us": now_us,
             }
             if "tags" in body:
                 columns["tags"] = _tags(body["tags"])
@@ -395,7 +404,7 @@ class Stacks:
                 columns["timeout_min"] = body["timeout_mins"]
             if body.get("disable_rollback") is not None:
                 columns["disable_rollback"] = body["disable_rollback"]
-            grown_bytes = quota.size_of(change.wanted) - row["brief"].get("bytes", 0)
+            grown_bytes = quota.size_of(change.wanted) - row["summary"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
             await change_owner(self._service, db, call, row)
@@ -419,9 +428,9 @@ class Stacks:
                 "status": stacks.IN_PROGRESS,
                 "reason": "Stack DELETE started",
             }
-            columns |= {"begun_us": self._service.now_us(), "revision": row["revision"] + 1}
+            columns |= {"started_us": self._service.now_us(), "revision": row["revision"] + 1}
             removers = givers(call.identity, row["project_id"])
-            columns["wanted"] = {**row["wanted"], "removers": removers}
+            columns["definition"] = {**row["definition"], "removers": removers}
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
                 await snapshots.end(
@@ -470,17 +479,19 @@ class Stacks:
         hidden.
         """
         row, is_withheld = await self._given(call)
-        document = dict(row["wanted"]["environment"])
+        document = dict(row["definition"]["environment"])
         design = await self._service.offload(view.designed, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if design is not None and not is_withheld:
             others = (
                 hidden - design.parameters.keys() if hidden_parameters.only_reads(call) else set()
             )
-            if is_closed(row["wanted"], call.identity, row["project_id"]):
+            if is_closed(row["definition"], call.identity, row["project_id"]):
                 others = {
                     *others,
-                    *await self._service.offload(hidden_parameters.hidden_within, row["wanted"]),
+                    *await self._service.offload(
+                        hidden_parameters.hidden_within, row["definition"]
+                    ),
                 }
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
@@ -491,7 +502,7 @@ class Stacks:
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
-        files = dict((await self._row(call))["wanted"]["files"])
+        files = dict((await self._row(call))["definition"]["files"])
         if hidden_parameters.only_reads(call):
             return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
@@ -521,7 +532,7 @@ class Stacks:
         resource_rows = await with_consoles(self._service, call, design, resource_rows)
         stack_outputs = await self._service.offload(stacks.outputs_of, design, resource_rows)
         if hidden_parameters.only_reads(call) or is_closed(
-            row["wanted"], call.identity, row["project_id"]
+            row["definition"], call.identity, row["project_id"]
         ):
             # A nested template's author cannot know which values the parent stack hides.
             values = await self._service.offload(

@@ -112,7 +112,7 @@ class Language:
             )
             result, design = await self._service.offload(self._validate, call, definition, borne)
             admins = givers(call.identity, call.identity.project_id)
-            stack = {**stack_owner(call), "action": stacks.INIT, "wanted": {"admins": admins}}
+            stack = {**stack_owner(call), "action": stacks.INIT, "definition": {"admins": admins}}
             supplied = {
                 *definition.environment.parameters,
                 *definition.environment.parameter_defaults,
@@ -149,7 +149,7 @@ class Language:
             }
             facts = stacks.facts_of(facts_row)
             design = ResolvedTemplate(definition, facts, evaluate=Expressions(), unknown=unknown)
-            stack = {**facts_row, "wanted": msgspec.to_builtins(definition)}
+            stack = {**facts_row, "definition": msgspec.to_builtins(definition)}
             warnings = check_within.validate(self._service, stack, design, borne)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -202,7 +202,7 @@ class Language:
             if inner is None:
                 continue
             row, its = inner
-            description = _described(its.template, row["wanted"]["environment"]["parameters"])
+            description = _described(its.template, row["definition"]["environment"]["parameters"])
             if nested := self._nested(row, its, room, depth - 1, borne):
                 description["NestedParameters"] = nested
             result[name] = {**description, "Type": resource.type}

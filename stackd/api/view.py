@@ -36,7 +36,7 @@ async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
-    of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
+    of_keys = resources.c.resolved_type == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
     async with service.database.read() as db:
         key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
     keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
@@ -67,7 +67,7 @@ def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
 
 def masked(row: Row, value: Any) -> Any:
     """Mask the values that a parent stack hides. This can be slow for large templates."""
-    secrets = row["wanted"].get("secrets")
+    secrets = row["definition"].get("secrets")
     return masking.masked(value, masking.Texts(secrets)) if secrets else value
 
 
@@ -85,7 +85,11 @@ def changes(row: Row, preview: Changes) -> Changes:
 
 
 BRIEF = sa.select(  # All stack columns except the definitions, which can be megabytes.
-    *(column for column in stacks.TABLE.c if column.name not in {"wanted", "former"})
+    *(
+        column
+        for column in stacks.TABLE.c
+        if column.name not in {"definition", "previous_definition"}
+    )
 )
 
 
@@ -97,7 +101,7 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
         **project_field,
         "links": links(call, row),
         "stack_name": row["name"],
-        "description": row["brief"]["description"],
+        "description": row["summary"]["description"],
         "creation_time": time_text(row["created_us"]),
         "updated_time": time_text(row["updated_us"]),
         "deletion_time": time_text(row["deleted_us"]),
@@ -147,7 +151,7 @@ def full(
         output_documents = [output(design, name, outputs) for name in design.template.outputs]
     description = "" if design is None else design.template.description
     return {
-        **render_summary(call, {**row, "brief": {"description": description}}),
+        **render_summary(call, {**row, "summary": {"description": description}}),
         "parameters": parameters,
         "outputs": output_documents,
         "template_description": description or "No description",
@@ -187,7 +191,7 @@ def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) ->
             {"href": url(call, owner), "rel": "stack"},
         ],
     }
-    if row["physical_id"] and isinstance(kind_of(row["kind"], row["name"]), Nested):
+    if row["physical_id"] and isinstance(kind_of(row["resolved_type"], row["name"]), Nested):
         inner = {
             **owner,
             "name": physical_resource_name(owner["name"], row),

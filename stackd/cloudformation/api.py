@@ -398,7 +398,7 @@ class CloudFormation:
                         "hidden parameters"
                     )
                     raise QueryFault("AccessDenied", text, 403)
-            raw = row["wanted"]["template"]
+            raw = row["definition"]["template"]
         else:
             raw = await self._service.offload(loaded, str(request_body(params, None)["template"]))
         template = await self._service.offload(parsed, raw)

@@ -127,7 +127,7 @@ class ChangeSetActions:
             action=stacks.INIT,
             status=stacks.COMPLETE,
             reason="User Initiated",
-            wanted=msgspec.to_builtins(definition),
+            definition=msgspec.to_builtins(definition),
             tags=body.get("tags", []),
             disable_rollback=False,
         )
@@ -150,7 +150,7 @@ class ChangeSetActions:
         """Handle DescribeChangeSet."""
         row, owner = await self._change_set(call, params)
         definition = msgspec.to_builtins(await self._service.offload(received, row["request"]))
-        updated_row = {**owner, "wanted": {**owner["wanted"], **definition, "imports": {}}}
+        updated_row = {**owner, "definition": {**owner["definition"], **definition, "imports": {}}}
         design = await self._service.offload(designed, updated_row)
         return {
             **view.change_set(owner, row, self._region),

@@ -27,7 +27,7 @@ def request_body(params: Params, former: Row | None) -> Row:
     Raises:
         QueryFault: No template was specified.
     """
-    previous = former["wanted"] if former is not None else None
+    previous = former["definition"] if former is not None else None
     template: Any = params.get("TemplateBody")
     if is_true(params.get("UsePreviousTemplate")) and previous is not None:
         template = previous["template"]
@@ -55,8 +55,8 @@ def request_body(params: Params, former: Row | None) -> Row:
 
 def reusable_stack(call: ApiRequest, row: Row) -> Row:
     """Return a stack row without the hidden values that the caller may not reuse."""
-    if is_closed(row["wanted"], call.identity, row["project_id"]):
-        return {**row, "wanted": without_hidden(row["wanted"])}
+    if is_closed(row["definition"], call.identity, row["project_id"]):
+        return {**row, "definition": without_hidden(row["definition"])}
     return row
 
 
@@ -89,7 +89,7 @@ def changes_nothing(row: Row, body: Row) -> bool:
     """Return True if a request would not change the stack."""
     template = body["template"]
     template = loaded(template) if isinstance(template, str) else template
-    definition = row["wanted"]
+    definition = row["definition"]
     return bool(
         template == definition["template"]
         and {name: str(value) for name, value in body["parameters"].items()}

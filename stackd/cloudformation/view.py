@@ -27,10 +27,12 @@ NAMES = {  # HOT parameter type -> CloudFormation type.
 }
 
 
-_FORMER = sa.func.substr(sa.cast(stacks.TABLE.c.former, sa.Text), 1, 1) == "{"
-# Here `former` is only a flag for a previous definition, set when `status_of` needs it.
+_FORMER = sa.func.substr(sa.cast(stacks.TABLE.c.previous_definition, sa.Text), 1, 1) == "{"
+# Here `previous_definition` is only a flag, set when `status_of` needs it.
 BRIEF = view.BRIEF.add_columns(
-    sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _FORMER), else_=None).label("former")
+    sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _FORMER), else_=None).label(
+        "previous_definition"
+    )
 )
 
 
@@ -39,7 +41,7 @@ def status_of(row: Row) -> str:
     action, status = row["action"], row["status"]
     if action == stacks.INIT:
         return "REVIEW_IN_PROGRESS"
-    if action == stacks.ROLLBACK and row["former"]:
+    if action == stacks.ROLLBACK and row["previous_definition"]:
         return f"UPDATE_ROLLBACK_{status}"
     if action not in {stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.ROLLBACK}:
         return f"UPDATE_{status}"
@@ -62,7 +64,7 @@ def summary(row: Row, region: str) -> dict[str, Any]:
     return {
         "StackId": arn_of(row, region),
         "StackName": row["name"],
-        "TemplateDescription": row["brief"]["description"] or None,
+        "TemplateDescription": row["summary"]["description"] or None,
         "CreationTime": time_text(row["created_us"]),
         "LastUpdatedTime": time_text(row["updated_us"]),
         "DeletionTime": time_text(row["deleted_us"]),

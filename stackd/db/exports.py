@@ -40,9 +40,9 @@ async def importers(
     importers_by_export: dict[str, list[str]] = {name: [] for name in names}
     if not names:
         return importers_by_export
-    statement = sa.select(STACKS.c.name, STACKS.c.brief).where(*alive).order_by(STACKS.c.name)
+    statement = sa.select(STACKS.c.name, STACKS.c.summary).where(*alive).order_by(STACKS.c.name)
     for row in await rows.fetch_all(db, statement):
-        for name in importers_by_export.keys() & set(row["brief"]["imports"]):
+        for name in importers_by_export.keys() & set(row["summary"]["imports"]):
             importers_by_export[name].append(row["name"])
     return importers_by_export
 
@@ -83,13 +83,14 @@ async def remove(db: Connection, stack_id: str) -> None:
 async def givers_of(service: Service, project_id: str, names: Collection[str]) -> list[Admins]:
     """Return the contributing administrators of each stack that exports these names."""
     statement = (
-        sa.select(STACKS.c.wanted)
+        sa.select(STACKS.c.definition)
         .join(TABLE, TABLE.c.stack_id == STACKS.c.id)
         .where(TABLE.c.project_id == project_id, TABLE.c.name.in_(names))
     )
     async with service.database.read() as db:
         return [
-            tuple(row["wanted"].get("admins") or ()) for row in await rows.fetch_all(db, statement)
+            tuple(row["definition"].get("admins") or ())
+            for row in await rows.fetch_all(db, statement)
         ]
 
 

@@ -39,7 +39,7 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
 async def all_in(db: Connection, stack_id: str) -> list[Row]:
     """Return the snapshot-related columns of all resources, including nested ones."""
     columns = stacks.RESOURCES.c
-    statement = sa.select(*columns["id", "name", "kind", "data", "properties"])
+    statement = sa.select(*columns["id", "name", "resolved_type", "data", "properties"])
     return await rows.fetch_all(db, statement.where(columns.stack_id.in_(stacks.tree(stack_id))))
 
 
@@ -48,7 +48,7 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
     if await rows.count(db, TABLE, TABLE.c.stack_id == stack["id"]) >= SNAPSHOTS_MAX:
         text = f"You have reached the maximum snapshots per stack, {SNAPSHOTS_MAX}."
         raise StackFault(403, "RequestLimitExceeded", text)
-    await quota.check(db, stack["project_id"], stack["brief"].get("bytes", 0))
+    await quota.check(db, stack["project_id"], stack["summary"].get("bytes", 0))
     row = {
         "id": service.new_id(),
         "stack_id": stack["id"],
@@ -78,7 +78,7 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
     if stack["owner_id"] is not None:
         return
     data = await abandon_adopt.export_stack(db, await stacks.get(db, stack["id"]))
-    data |= {name: stack["wanted"].get(name, ()) for name in GIVEN}
+    data |= {name: stack["definition"].get(name, ()) for name in GIVEN}
     conditions = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
     changes = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
     await rows.update_where(db, TABLE, changes, *conditions)
@@ -96,11 +96,14 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
 async def end_restoration(db: Connection, stack_id: str) -> None:
     """Stop a stack and its nested stacks from restoring resources from a snapshot."""
     table = stacks.TABLE
-    statement = sa.select(*table.c["id", "wanted"]).where(table.c.id.in_(stacks.tree(stack_id)))
+    statement = sa.select(*table.c["id", "definition"]).where(table.c.id.in_(stacks.tree(stack_id)))
     for stack_row in await rows.fetch_all(db, statement):
-        if restore.of(stack_row["wanted"]):
+        if restore.of(stack_row["definition"]):
             await rows.update(
-                db, table, stack_row["id"], {"wanted": {**stack_row["wanted"], "restoring": {}}}
+                db,
+                table,
+                stack_row["id"],
+                {"definition": {**stack_row["definition"], "restoring": {}}},
             )
 
 

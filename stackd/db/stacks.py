@@ -15,7 +15,7 @@ from core.sql.rows import Row
 from stackd import quota
 from stackd.fault import StackFault
 from stackd.service import Service
-from stackd.tables import deployment, event, resource, stack, work
+from stackd.tables import deployment, event, job, resource, stack
 from stackd.template import masking
 from stackd.template.definition import (
     Facts,
@@ -27,7 +27,7 @@ from stackd.template.definition import (
 from stackd.template.yaql_client import Expressions
 
 TABLE, RESOURCES, EVENTS = stack.stack, resource.resource, event.event
-JOBS = JobQueue(work.work)
+JOBS = JobQueue(job.job)
 IN_PROGRESS, COMPLETE, FAILED = "IN_PROGRESS", "COMPLETE", "FAILED"
 CREATE, UPDATE, DELETE, ROLLBACK = "CREATE", "UPDATE", "DELETE", "ROLLBACK"
 CHECK, SUSPEND, RESUME = "CHECK", "SUSPEND", "RESUME"
@@ -48,7 +48,7 @@ FORMER_NEEDS = "former_needs"  # Dependencies that only a nested stack's retired
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
 RELEASED = "released"  # The resource has detached its ports for a replacement.
 REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
-# Key in a stack's `former` definition: the time of the state to which a rollback returns.
+# Key in a stack's `previous_definition`: the time of the state to which a rollback returns.
 ROLLBACK_POINT_US = "rollback_point_us"
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
@@ -74,14 +74,14 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
         "status": IN_PROGRESS,
         "reason": "Stack CREATE started",
         "revision": 1,
-        "wanted": {},
-        "former": None,
+        "definition": {},
+        "previous_definition": None,
         "timeout_min": None,
         "disable_rollback": True,
         "tags": [],
         "created_us": now_us,
         "updated_us": None,
-        "begun_us": now_us,
+        "started_us": now_us,
         "deleted_us": 0,
         **columns,
     }
@@ -107,9 +107,9 @@ def summary(definition: Row, *, hid: bool = False) -> Row:
 async def hides(db: Connection, root_id: str) -> bool:
     """Return True if a root stack or any nested stack has or had hidden parameters."""
     stack_rows = await rows.fetch_all(
-        db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id)
+        db, sa.select(TABLE.c.summary).where(TABLE.c.root_id == root_id)
     )
-    return any(stack_row["brief"].get("hides", True) for stack_row in stack_rows)
+    return any(stack_row["summary"].get("hides", True) for stack_row in stack_rows)
 
 
 def without_hidden(row: Row, reason: str) -> str:
@@ -117,7 +117,7 @@ def without_hidden(row: Row, reason: str) -> str:
 
     Every reader of the stack can see these messages.
     """
-    secrets = secrets_of(load_definition(row["wanted"]))
+    secrets = secrets_of(load_definition(row["definition"]))
     return str(masking.masked(reason, masking.Texts(secrets))) if secrets else reason
 
 
@@ -171,10 +171,10 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
         if await rows.count(db, TABLE, *alive, TABLE.c.owner_id.is_(None)) >= STACKS_MAX:
             text = f"You have reached the maximum stacks per tenant, {STACKS_MAX}."
             raise StackFault(403, "RequestLimitExceeded", text)
-    brief = summary(row["wanted"])
+    brief = summary(row["definition"])
     check_room = quota.check if row["owner_id"] is None else quota.check_within
     await check_room(db, row["project_id"], brief["bytes"])
-    await rows.insert(db, TABLE, {**row, "brief": brief})
+    await rows.insert(db, TABLE, {**row, "summary": brief})
     await note(db, service, row, None)
     if row["owner_id"] is None and row["status"] == IN_PROGRESS:
         await enqueue(db, service, row)
@@ -220,13 +220,16 @@ async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
 
 async def change(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
     """Update a stack's columns, recording an event for a new action or status."""
-    if "wanted" in columns:
-        columns["brief"] = summary(columns["wanted"], hid=row["brief"].get("hides", True))
+    if "definition" in columns:
+        columns["summary"] = summary(columns["definition"], hid=row["summary"].get("hides", True))
     # A superseding update retains the earlier rollback point.
-    if "former" in columns and row["status"] != IN_PROGRESS:
+    if "previous_definition" in columns and row["status"] != IN_PROGRESS:
         await set_rollback_point(db, row["id"])
-        if columns["former"] is not None:
-            columns["former"] = {**columns["former"], ROLLBACK_POINT_US: service.now_us()}
+        if columns["previous_definition"] is not None:
+            columns["previous_definition"] = {
+                **columns["previous_definition"],
+                ROLLBACK_POINT_US: service.now_us(),
+            }
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():
@@ -250,7 +253,7 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
     """Return the groups in a stack tree that applied removal policies since the rollback point."""
     columns = RESOURCES.c
     statement = sa.select(columns.id, columns.data).where(
-        columns.stack_id.in_(tree(stack_id)), columns.kind == "OS::Heat::ResourceGroup"
+        columns.stack_id.in_(tree(stack_id)), columns.resolved_type == "OS::Heat::ResourceGroup"
     )
     return [group for group in await rows.fetch_all(db, statement) if GONE_BEFORE in group["data"]]
 
@@ -311,7 +314,7 @@ async def note(db: Connection, service: Service, owner: Row, resource_row: Row |
 
 def with_files(row: Row, files: Mapping[str, str]) -> Row:
     """Return a nested stack's row with the root stack's files, which are stored once."""
-    return {**row, "wanted": {**row["wanted"], "files": files}}
+    return {**row, "definition": {**row["definition"], "files": files}}
 
 
 def facts_of(row: Row) -> Facts:
@@ -330,7 +333,9 @@ def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
 
 def design_of(row: Row) -> ResolvedTemplate:
     """Return a stack's resolved template. Raises TemplateFault if it is invalid."""
-    return ResolvedTemplate(load_definition(row["wanted"]), facts_of(row), evaluate=Expressions())
+    return ResolvedTemplate(
+        load_definition(row["definition"]), facts_of(row), evaluate=Expressions()
+    )
 
 
 class Outputs(NamedTuple):

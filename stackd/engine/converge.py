@@ -98,7 +98,7 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
         return None
     done = False
     for stack_row in reversed(busy):  # Innermost stacks first.
-        row = stacks.with_files(stack_row, root["wanted"]["files"])
+        row = stacks.with_files(stack_row, root["definition"]["files"])
         done |= await LOOKS.get(row["action"], ConvergePass)(service, row).at_all()
     return done
 
@@ -129,7 +129,7 @@ class ConvergePass(ReconcilePass):
         return True
 
     def _is_create_rollback(self) -> bool:
-        return bool(self.stack["action"] == ROLLBACK and self.stack["former"] is None)
+        return bool(self.stack["action"] == ROLLBACK and self.stack["previous_definition"] is None)
 
     # -- Create and update ------------------------------------------------------------------------
 
@@ -178,7 +178,7 @@ class ConvergePass(ReconcilePass):
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
                     leaving.append(row)
-            elif isinstance(kind_of(row["kind"], row["name"]), Nested) and (
+            elif isinstance(kind_of(row["resolved_type"], row["name"]), Nested) and (
                 row["physical_id"] in pending or FORMER_NEEDS in row["data"]
             ):
                 leaving.append({**row, "action": CLEAN_UP})
@@ -189,10 +189,10 @@ class ConvergePass(ReconcilePass):
         async with self.service.database.read() as db:
             nested = await stacks.get(db, row["physical_id"])
             resources = await stacks.resources_of(db, nested["id"])
-        nested = stacks.with_files(nested, self.stack["wanted"]["files"])
+        nested = stacks.with_files(nested, self.stack["definition"]["files"])
         if not admins_of(self.stack):  # The nested stack may date from an administrator's update.
-            nested["wanted"]["admins"] = ()
-        nested |= {name: self.stack[name] for name in ("begun_us", "timeout_min")}
+            nested["definition"]["admins"] = ()
+        nested |= {name: self.stack[name] for name in ("started_us", "timeout_min")}
         cleanup = NestedCleanup(self.service, nested, self)
         if await cleanup.run(resources):
             if FORMER_NEEDS in row["data"]:
@@ -206,7 +206,7 @@ class ConvergePass(ReconcilePass):
 
     async def commit(self, db: Connection, row: Row) -> None:
         """End the possibility of a rollback if removing `row` discards state."""
-        kind = kind_of(row["kind"], row["name"])
+        kind = kind_of(row["resolved_type"], row["name"])
         if isinstance(kind, Nested) or not kind.only_waits:
             await retirement.commit_update(db, self.stack)
 
@@ -257,17 +257,17 @@ class ConvergePass(ReconcilePass):
 
         There is no pause if the group only grows or nothing has changed.
         """
-        pause_s = self.stack["wanted"].get("pause_s")
+        pause_s = self.stack["definition"].get("pause_s")
         if not pause_s or (row is None and self.stack["action"] != CREATE):
             return False
-        since_us = max(self.stack["begun_us"], self.service.now_us() - pause_s * 1e6 + 1)
+        since_us = max(self.stack["started_us"], self.service.now_us() - pause_s * 1e6 + 1)
         return any(predecessor["updated_us"] >= since_us for predecessor in before)
 
     # -- Operations in progress -------------------------------------------------------------------
 
     async def _poll_resource(self, row: Row) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
-        kind = kind_of(row["kind"], row["name"])
+        kind = kind_of(row["resolved_type"], row["name"])
         task = self.context_for(row)
         try:
             if row["action"] == DELETE:
@@ -340,7 +340,7 @@ class ConvergePass(ReconcilePass):
             elif await is_paused_by_hook(self, "pre-delete", row, row):
                 reason = "the pre-delete hook was not cleared in time"
             else:
-                await self._begin_removal(kind_of(row["kind"], row["name"]), row)
+                await self._begin_removal(kind_of(row["resolved_type"], row["name"]), row)
         except NotFound:
             await self._forget(row)
         # The resource is still in use, possibly only briefly.
@@ -411,7 +411,7 @@ class ConvergePass(ReconcilePass):
         async with self.writing() as db:
             if stays:
                 with contextlib.suppress(NotFound):
-                    await kind_of(row["kind"], row["name"]).release(self.context_for(row))
+                    await kind_of(row["resolved_type"], row["name"]).release(self.context_for(row))
                 await self.commit(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
             await stacks.note(db, self.service, self.stack, gone)
@@ -439,8 +439,12 @@ class ConvergePass(ReconcilePass):
         if not goes_back or self.stack["owner_id"] is not None:
             await self._set_stack_status(FAILED, failure_reason)
             return
-        back = {} if self.stack["former"] is None else {"wanted": self.stack["former"]}
-        back |= {"revision": self.stack["revision"] + 1, "begun_us": self.service.now_us()}
+        back = (
+            {}
+            if self.stack["previous_definition"] is None
+            else {"definition": self.stack["previous_definition"]}
+        )
+        back |= {"revision": self.stack["revision"] + 1, "started_us": self.service.now_us()}
         async with self.writing() as db:
             await rollback.undo(db, self.stack["id"])
             await self._set_stack_status(IN_PROGRESS, failure_reason, action=ROLLBACK, **back)
@@ -455,7 +459,9 @@ class ConvergePass(ReconcilePass):
         for name in sorted(design.told & current.keys()):
             row = current[name]
             try:
-                attributes = await kind_of(row["kind"], name).get_attributes(self.context_for(row))
+                attributes = await kind_of(row["resolved_type"], name).get_attributes(
+                    self.context_for(row)
+                )
                 if attributes != row["attributes"]:
                     row["attributes"] = attributes
                     async with self.writing() as db:
@@ -492,11 +498,11 @@ class ConvergePass(ReconcilePass):
         if self.stack["action"] == DELETE:
             if not await self._remove_snapshots():
                 return
-            remaining_definition = remembered(self.stack["wanted"])
+            remaining_definition = remembered(self.stack["definition"])
             gone = {
                 "deleted_us": self.service.now_us(),
-                "wanted": remaining_definition,
-                "former": None,
+                "definition": remaining_definition,
+                "previous_definition": None,
             }
         text = f"Stack {self.stack['action']} completed successfully"
         await self._set_stack_status(COMPLETE, text, **gone)

@@ -18,7 +18,7 @@ from stackd.engine.resource_state import (
 
 def has_hook(stack: Row, name: str, hook: str) -> bool:
     """Return True if the stack's environment sets `hook` on the resource `name`."""
-    environment = stacks.load_definition(stack["wanted"]).environment
+    environment = stacks.load_definition(stack["definition"]).environment
     return hook in environment.resource_setting(name, "hooks")
 
 

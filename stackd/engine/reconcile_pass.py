@@ -67,7 +67,7 @@ class ReconcilePass:
                 await self.act(resource_rows)
             # An older release may have accepted this template.
             except TemplateFault as error:
-                secrets = self.stack["wanted"].get("secrets") or ()
+                secrets = self.stack["definition"].get("secrets") or ()
                 await self.abort(without_secrets(error.message, secrets))
             except PROGRAMMING_ERRORS as error:
                 await self.abort(report_internal_error(error, self.stack["id"]))
@@ -117,7 +117,7 @@ class ReconcilePass:
 
     def _timed_out(self) -> bool:
         minutes = self.stack["timeout_min"] or TIMEOUT_MIN
-        return bool(self.service.now_us() > self.stack["begun_us"] + minutes * 60_000_000)
+        return bool(self.service.now_us() > self.stack["started_us"] + minutes * 60_000_000)
 
     async def set_resource_status(self, row: Row, **columns: Any) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""

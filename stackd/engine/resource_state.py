@@ -21,7 +21,7 @@ from stackd.resources.registry import (
 
 def needs_of(row: Row) -> set[str]:
     """Return the names of the resources that must outlive `row` and its retired resources."""
-    return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
+    return {*row["requires"], *row["data"].get(FORMER_NEEDS, ())}
 
 
 def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
@@ -33,7 +33,7 @@ def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
     return [
         row
         for row in dropped
-        if kind_of(row["kind"], row["name"]).is_association
+        if kind_of(row["resolved_type"], row["name"]).is_association
         and row["deletion_policy"] == "Delete"
         and row["name"] not in needed
     ]
@@ -94,4 +94,4 @@ def is_in_progress(row: Row | None, revision: int) -> bool:
         return False
     if row["action"] == DELETE:
         return True
-    return row["revision"] == revision or not kind_of(row["kind"], row["name"]).only_waits
+    return row["revision"] == revision or not kind_of(row["resolved_type"], row["name"]).only_waits

@@ -110,7 +110,7 @@ class ResourceUpdater:
             target, kind, properties = await self._service.offload(properties_of, design, name)
             if row is not None:
                 check_external(target, row)
-            fresh["kind"] = target
+            fresh["resolved_type"] = target
             location = f"resources.{name}.metadata"
             fresh["metadata"] = await self._service.offload(
                 design.value, definition.metadata, location
@@ -137,7 +137,7 @@ class ResourceUpdater:
         self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
     ) -> None:
         """Start the action that turns the current resource `row` into the definition `fresh`."""
-        name, target, properties = fresh["name"], fresh["kind"], fresh["properties"]
+        name, target, properties = fresh["name"], fresh["resolved_type"], fresh["properties"]
         restored = design.restored(name)
         if row is None or row["physical_id"] is None:
             if not await is_paused_by_hook(self._pass, "pre-create", fresh, row):
@@ -229,7 +229,9 @@ class ResourceUpdater:
         if not exists(row) and not is_half_changed(row):
             return False
         try:
-            await kind_of(row["kind"], row["name"]).live_properties(self._pass.context_for(row))
+            await kind_of(row["resolved_type"], row["name"]).live_properties(
+                self._pass.context_for(row)
+            )
         except NotFound as error:
             await self._pass.set_resource_status(
                 row, action=CHECK, status=FAILED, reason=error.message
@@ -244,7 +246,7 @@ class ResourceUpdater:
             "stack_id": self._stack["id"],
             "name": definition.name,
             "type": definition.type,
-            "kind": kind,
+            "resolved_type": kind,
             "physical_id": None,
             "action": CREATE,
             "status": IN_PROGRESS,
@@ -255,7 +257,7 @@ class ResourceUpdater:
             "properties": {},
             "attributes": {},
             "metadata": {},
-            "needs": sorted(needs),
+            "requires": sorted(needs),
             "data": {},
             "created_us": now_us,
             "updated_us": now_us,
@@ -269,7 +271,7 @@ class ResourceUpdater:
         """
         if row["physical_id"] is None:
             return True
-        kind = kind_of(row["kind"], row["name"])
+        kind = kind_of(row["resolved_type"], row["name"])
         try:
             async with self._pass.writing() as db:
                 if await kind.release_for_replacement(self._pass.context_for(row)):
@@ -314,14 +316,18 @@ class ResourceUpdater:
         """Adopt a physical resource that another stack abandoned."""
         if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(kind, Nested):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
-        row = {**row, "kind": fresh["kind"], "type": fresh["type"]}
+        row = {**row, "resolved_type": fresh["resolved_type"], "type": fresh["type"]}
         preserved = ("id", "physical_id", "data", "created_us")
         columns = {name: value for name, value in fresh.items() if name not in preserved}
         more = await kind.fetch(
             ResourceContext(self._service, self._stack, row, fresh["properties"])
         )
         async with self._pass.writing() as db:
-            now = {**await self._pass.current(db, row), "kind": row["kind"], "type": row["type"]}
+            now = {
+                **await self._pass.current(db, row),
+                "resolved_type": row["resolved_type"],
+                "type": row["type"],
+            }
             task = ResourceContext(self._service, self._stack, now, fresh["properties"])
             task.data |= more
             columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
@@ -337,7 +343,14 @@ class ResourceUpdater:
         A non-empty `owed` overwrites its contents from a snapshot. A previously failed update is
         retried.
         """
-        copied_columns = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
+        copied_columns = {
+            "revision",
+            "deletion_policy",
+            "metadata",
+            "requires",
+            "resolved_type",
+            "type",
+        }
         if kind.for_admins and not admins_of(self._stack):
             # A user without permission to delete the resource may not change its deletion policy.
             copied_columns -= {"deletion_policy"}
@@ -345,7 +358,7 @@ class ResourceUpdater:
         properties = restore.restore_properties(owed, fresh["properties"])
         is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         renamed, more = (
-            {name: fresh[name] for name in ("kind", "type", "metadata")},
+            {name: fresh[name] for name in ("resolved_type", "type", "metadata")},
             dict[str, Any](),
         )
         if is_due:
@@ -358,7 +371,7 @@ class ResourceUpdater:
             task.data |= more
             for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
                 task.data.pop(flag, None)
-            if isinstance(kind, Nested) and (former := needs_of(now) - set(fresh["needs"])):
+            if isinstance(kind, Nested) and (former := needs_of(now) - set(fresh["requires"])):
                 task.data[FORMER_NEEDS] = sorted(former)
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})

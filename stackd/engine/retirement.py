@@ -22,7 +22,7 @@ from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
 from stackd.resources.registry import is_broken, kind_of, plan_update
 from stackd.resources.rest_resource import ApiKind
 
-# Key in a root stack's `former` definition: the revision that can no longer be rolled back.
+# Key in a root stack's `previous_definition`: the revision that can no longer be rolled back.
 COMMITTED = "committed_revision"
 
 
@@ -38,7 +38,7 @@ async def health_problem(task: ResourceContext) -> str:
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
     """
-    kind = kind_of(task.row["kind"], task.row["name"])
+    kind = kind_of(task.row["resolved_type"], task.row["name"])
     try:
         if isinstance(kind, ApiKind):
             await kind.check(task)
@@ -61,13 +61,13 @@ async def find_reusable(
 
     Args:
         retired: Tasks for the retired resources with the requested name, oldest first.
-        requested: A resource row with the requested `kind` and `properties`.
+        requested: A resource row with the requested `resolved_type` and `properties`.
         restored: The entry for this resource in a snapshot that is being restored, or {}.
         exact: Whether to skip the resources that need an in-place update.
     """
     if restore.HELD in restored:  # The contents must come from the snapshot.
         return None
-    target, properties = requested["kind"], requested["properties"]
+    target, properties = requested["resolved_type"], requested["properties"]
     matches: list[tuple[bool, ResourceContext]] = []
     for task in retired:
         if task.row["action"] == DELETE and not task.data.get(stacks.UNTOUCHED):
@@ -127,13 +127,13 @@ def survives_rollback(root: Row, resource: Row) -> bool:
     """
     if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
         return False
-    is_older = resource["created_us"] < root["wanted"].get(stacks.ROLLBACK_POINT_US, 0)
+    is_older = resource["created_us"] < root["definition"].get(stacks.ROLLBACK_POINT_US, 0)
     return is_older and resource["physical_id"] is not None and not is_broken(resource)
 
 
 def is_committed(stack: Row) -> bool:
     """Return True if the update in progress has begun to delete the resources that it retired."""
-    return bool((stack["former"] or {}).get(COMMITTED) == stack["revision"])
+    return bool((stack["previous_definition"] or {}).get(COMMITTED) == stack["revision"])
 
 
 async def commit_update(db: Connection, stack: Row) -> None:
@@ -145,7 +145,7 @@ async def commit_update(db: Connection, stack: Row) -> None:
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return
-    former = {**restore.stopped(stack["wanted"]), COMMITTED: stack["revision"]}
-    await rows.update(db, stacks.TABLE, stack["id"], {"former": former})
+    former = {**restore.stopped(stack["definition"]), COMMITTED: stack["revision"]}
+    await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": former})
     await stacks.set_rollback_point(db, stack["id"])
-    stack["former"] = former
+    stack["previous_definition"] = former

@@ -96,7 +96,7 @@ class StackActionPass(ReconcilePass):
         try:
             async with self.writing() as db:
                 task = self.context_for(await self.current(db, row))
-                await kind_of(row["kind"], row["name"]).act(task, columns["action"])
+                await kind_of(row["resolved_type"], row["name"]).act(task, columns["action"])
                 columns["data"] = task.data
                 await rows.update(db, RESOURCES, row["id"], columns)
                 await stacks.note(db, self.service, self.stack, {**row, **columns})
@@ -112,7 +112,7 @@ class StackActionPass(ReconcilePass):
 
     async def _see_after(self, row: Row) -> None:
         try:
-            if await kind_of(row["kind"], row["name"]).check_action_complete(
+            if await kind_of(row["resolved_type"], row["name"]).check_action_complete(
                 self.context_for(row), row["action"]
             ):
                 well = {"marked": False} if row["data"].get("marked") else None
@@ -130,7 +130,7 @@ def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
     """Return the names of the resources that must precede each resource."""
     predecessors = defaultdict[str, set[str]](set)
     for row in resource_rows:
-        for need in row["needs"]:
+        for need in row["requires"]:
             later, earlier = (need, row["name"]) if backwards else (row["name"], need)
             predecessors[later].add(earlier)
     return predecessors
@@ -146,7 +146,7 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
     """
     row = task.row
     is_asked = design.converges and exists(row) and not is_broken(row)
-    is_asked = is_asked and is_same_type(row["kind"], target)
+    is_asked = is_asked and is_same_type(row["resolved_type"], target)
     return await kind_of(target, row["name"]).live_properties(task) if is_asked else {}
 
 

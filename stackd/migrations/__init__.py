@@ -7,5 +7,5 @@ from pathlib import Path
 from core.sql.database import Schema
 from stackd.tables import metadata
 
-HEAD = "0006"
+HEAD = "0007"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "stack_version", HEAD)

@@ -64,7 +64,7 @@ async def find_stack_resource(task: ResourceContext, physical_id: str, kind: str
         ):
             home = await rows.by_id(db, stacks.TABLE, row["stack_id"])
             is_in_project = home is not None and home["project_id"] == task.stack["project_id"]
-            if row["kind"] == kind and is_in_project:
+            if row["resolved_type"] == kind and is_in_project:
                 return row
     raise NotFound("NotFound", f"there is no {kind} {physical_id[:80]}")
 

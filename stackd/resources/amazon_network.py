@@ -223,7 +223,7 @@ async def default_network(task: ResourceContext) -> str | None:
     columns, home = stacks.RESOURCES.c, stacks.TABLE.c
     project_stacks = sa.select(home.id).where(home.project_id == task.stack["project_id"])
     statement = sa.select(columns.physical_id).where(
-        columns.stack_id.in_(project_stacks), columns.kind.in_(NETWORK_TYPES)
+        columns.stack_id.in_(project_stacks), columns.resolved_type.in_(NETWORK_TYPES)
     )
     async with task.service.database.read() as db:
         of_stacks = {row["physical_id"] for row in await rows.fetch_all(db, statement)}

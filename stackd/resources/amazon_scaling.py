@@ -164,7 +164,7 @@ class Instances(AutoScalingGroup):
         task.data[PINNED] = {}
         definition = task.data[MEMBER_DEFINITION]
         if definition["type"] != MEMBER and ROLLING not in self.policy(task):
-            members = (await self.inner(task))["wanted"]["template"]["resources"]
+            members = (await self.inner(task))["definition"]["template"]["resources"]
             task.data[PINNED] = {
                 name: _with_tags_of(definition, member)
                 for name, member in members.items()
@@ -181,9 +181,9 @@ class Instances(AutoScalingGroup):
 
 def _mapped_member_type(task: ResourceContext) -> str | None:
     """Return the member type if the resource registry overrides it, otherwise None."""
-    environment = stacks.load_definition(task.stack["wanted"]).environment
+    environment = stacks.load_definition(task.stack["definition"]).environment
     nested = Environment(
-        resource_registry=environment.for_nested_stack(task.row["name"], task.row["kind"])
+        resource_registry=environment.for_nested_stack(task.row["name"], task.row["resolved_type"])
     )
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:

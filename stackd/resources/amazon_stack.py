@@ -31,7 +31,7 @@ class AmazonStack(Nested):
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
         """Return the template text, from the stack's files or from its URL."""
         url = str(task.properties["TemplateURL"])
-        text = stacks.load_definition(task.stack["wanted"]).files.get(url)
+        text = stacks.load_definition(task.stack["definition"]).files.get(url)
         if text is None:
             text = await sources.text_at(task.service, task.stack, url)
         return {"template": text}
@@ -50,7 +50,7 @@ class AmazonStack(Nested):
             raise TemplateFault("its template is not available until the resource is created")
         template = loaded(task.data.pop("template"))
         definition = self._inside(task, template, task.properties["Parameters"])
-        if task.properties["TemplateURL"] in stacks.load_definition(task.stack["wanted"]).files:
+        if task.properties["TemplateURL"] in stacks.load_definition(task.stack["definition"]).files:
             return definition
         # Any project member could have written that object.
         return msgspec.structs.replace(definition, admins=())

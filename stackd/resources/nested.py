@@ -106,7 +106,7 @@ class Nested(ResourceType):
             owner_id=owner["id"],
             root_id=owner["root_id"],
             timeout_min=self.timeout_min(task),
-            wanted=msgspec.to_builtins(self.nested_definition(task)),
+            definition=msgspec.to_builtins(self.nested_definition(task)),
         )
         async with task.service.database.write() as db:
             await stacks.insert(db, task.service, inner)
@@ -130,7 +130,7 @@ class Nested(ResourceType):
     async def _change(self, task: ResourceContext, inner: Row, action: str, **columns: Any) -> None:
         """Start an action on the nested stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
-        columns |= {"revision": inner["revision"] + 1, "begun_us": task.service.now_us()}
+        columns |= {"revision": inner["revision"] + 1, "started_us": task.service.now_us()}
         columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(task)}
         async with task.service.database.write() as db:
             await stacks.change(db, task.service, inner, **columns)
@@ -158,7 +158,7 @@ class Nested(ResourceType):
             row = await rows.by_id(db, stacks.TABLE, task.id)
         if row is None or row["deleted_us"]:
             raise NotFound("NotFound", "the nested stack no longer exists")
-        return stacks.with_files(row, task.stack["wanted"]["files"])
+        return stacks.with_files(row, task.stack["definition"]["files"])
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the nested stack is complete, or raise Refused with its failure."""
@@ -184,27 +184,31 @@ class Nested(ResourceType):
         await self.plan(task)
         definition = msgspec.to_builtins(self.nested_definition(task))
         inner = await self.inner(task)
-        grown_bytes = quota.size_of(definition) - inner["brief"].get("bytes", 0)
+        grown_bytes = quota.size_of(definition) - inner["summary"].get("bytes", 0)
         async with task.service.database.read() as db:
             await quota.check_within(db, inner["project_id"], grown_bytes)
-        await self._change(task, inner, stacks.UPDATE, wanted=definition)
+        await self._change(task, inner, stacks.UPDATE, definition=definition)
 
     async def remove(self, task: ResourceContext) -> None:
         """Start deleting the nested stack and its resources."""
         inner = await self.inner(task)
         if inner["action"] != stacks.DELETE or inner["status"] == stacks.FAILED:
             removers = admin_rights.admins_of(task.stack)
-            definition = {**inner["wanted"], "files": {}, "removers": removers}
-            await self._change(task, inner, stacks.DELETE, wanted=definition)
+            definition = {**inner["definition"], "files": {}, "removers": removers}
+            await self._change(task, inner, stacks.DELETE, definition=definition)
 
     async def release(self, task: ResourceContext) -> None:
         """Turn the nested stack into a root stack that users can update and delete."""
         inner = await self.inner(task)
-        root_columns: Row = {"owner_id": None, "root_id": inner["id"], "wanted": inner["wanted"]}
+        root_columns: Row = {
+            "owner_id": None,
+            "root_id": inner["id"],
+            "definition": inner["definition"],
+        }
         async with task.service.database.write() as db:
             # The stack may contain values derived from its former parent's hidden parameters.
             hides = await stacks.hides(db, inner["root_id"])
-            inner["brief"] = {**inner["brief"], "hides": hides}
+            inner["summary"] = {**inner["summary"], "hides": hides}
             within = [inner["id"]]
             while within:
                 below = await rows.filter_in(db, stacks.TABLE, "owner_id", within)
@@ -263,8 +267,8 @@ class Nested(ResourceType):
     def _inside(
         self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
     ) -> StackDefinition:
-        above = stacks.load_definition(task.stack["wanted"])
-        registry = above.environment.for_nested_stack(task.row["name"], task.row["kind"])
+        above = stacks.load_definition(task.stack["definition"])
+        registry = above.environment.for_nested_stack(task.row["name"], task.row["resolved_type"])
         environment = Environment(parameters, above.environment.parameter_defaults, registry)
         return StackDefinition(
             template,
@@ -352,7 +356,7 @@ class File(Nested):
 
     def text(self, task: ResourceContext) -> str:
         """Return the template file's text. Raises TemplateFault if it is missing."""
-        files, name = task.stack["wanted"]["files"], task.row["kind"]
+        files, name = task.stack["definition"]["files"], task.row["resolved_type"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         return str(files[name])
@@ -377,7 +381,9 @@ class File(Nested):
         template, values = loaded(self.text(task)), self.given(task)
         if nulls := [key for key, value in task.properties.items() if value is None]:
             declared = parsed(template).parameters
-            defaults = stacks.load_definition(task.stack["wanted"]).environment.parameter_defaults
+            defaults = stacks.load_definition(
+                task.stack["definition"]
+            ).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
                     values[key] = EMPTY.get(str(declared[key].get("type")), "")
@@ -448,7 +454,7 @@ class ResourceGroup(Nested):
         return msgspec.structs.replace(self._of(task, resources), pause_s=pause_s)
 
     def _of(self, task: ResourceContext, resources: dict[str, Any]) -> StackDefinition:
-        version = task.stack["wanted"]["template"].get(VERSION, VERSIONS[-1])
+        version = task.stack["definition"]["template"].get(VERSION, VERSIONS[-1])
         return self._inside(task, {"heat_template_version": version, "resources": resources}, {})
 
     def examples(self, task: ResourceContext) -> dict[str, Any]:
@@ -525,7 +531,7 @@ class ResourceGroup(Nested):
 
 def _restored(task: ResourceContext) -> Row:
     """Return the part of an unfinished restore that applies to this nested stack."""
-    return restore.part(restore.of(task.stack["wanted"]), task.row["name"], task.row["type"])
+    return restore.part(restore.of(task.stack["definition"]), task.row["name"], task.row["type"])
 
 
 def _recall(task: ResourceContext) -> bool:

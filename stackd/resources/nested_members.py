@@ -37,7 +37,7 @@ def resolved_members(design: ResolvedTemplate) -> dict[str, Any]:
 
 def referenced_members(task: ResourceContext) -> set[str]:
     """Return the nested resources that the parent references as `resource.NAME`."""
-    references = attributes_in(task.stack["wanted"]["template"])
+    references = attributes_in(task.stack["definition"]["template"])
     own_attributes = [attribute for name, attribute in references if name == task.row["name"]]
     return {path.split(".")[1] for path in own_attributes if path.startswith("resource.")}
 

@@ -114,7 +114,7 @@ async def unchanged(
     Raises:
         Unavailable: A service that resolves names does not respond.
     """
-    if task.row["physical_id"] is None or not is_same_type(task.row["kind"], target):
+    if task.row["physical_id"] is None or not is_same_type(task.row["resolved_type"], target):
         return {}
     schemas = kind_of(target, task.row["name"]).properties
     spellings: dict[str, list[str]] = {}

@@ -109,7 +109,7 @@ def check_external(target: str, row: Row) -> None:
 
     The change would count as a replacement and delete the original resource.
     """
-    if target == OUTSIDE and row["physical_id"] and row["kind"] != OUTSIDE:
+    if target == OUTSIDE and row["physical_id"] and row["resolved_type"] != OUTSIDE:
         text = f"Update to property external_id of {row['name']} is not supported"
         raise TemplateFault(text, kind="NotSupported")
 
@@ -275,12 +275,12 @@ def plan_update(
     Both previews and updates call this. `live` holds the properties that have drifted. The last
     argument is the resource's entry in a snapshot that is being restored.
     """
-    if row["physical_id"] is None or not is_same_type(row["kind"], target):
+    if row["physical_id"] is None or not is_same_type(row["resolved_type"], target):
         return False, {}
     kind = kind_of(target, row["name"])
     in_effect = ignored_changes.still_in_effect(row, after)
     changes = kind.change({**row["properties"], **in_effect, **live}, after)
-    if row["kind"] != target and isinstance(kind, nested.File):
+    if row["resolved_type"] != target and isinstance(kind, nested.File):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     # Treat the restore as a change of the resource's source.
     if is_owed(restored, row) and HELD in restored:
@@ -337,7 +337,9 @@ def is_broken(row: Row) -> bool:
         return False
     if row["action"] == "DELETE" and row["data"].get(UNTOUCHED):
         return False
-    is_stack = row["physical_id"] and isinstance(kind_of(row["kind"], row["name"]), nested.Nested)
+    is_stack = row["physical_id"] and isinstance(
+        kind_of(row["resolved_type"], row["name"]), nested.Nested
+    )
     is_unjudged = row["action"] == CHECK and row["reason"] == BROKEN_OFF
     return not (is_stack or is_unjudged) or bool(row["data"].get("marked"))
 

@@ -156,9 +156,9 @@ class ScalingPolicy(Handle):
         await stacks.note(db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"})
         while True:  # Mark every enclosing stack as updating too.
             changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
-            changes |= {"reason": f"{row['name']} is scaled", "begun_us": service.now_us()}
+            changes |= {"reason": f"{row['name']} is scaled", "started_us": service.now_us()}
             # On failure, roll back to this definition, not an older one.
-            changes["former"] = owner["wanted"]
+            changes["previous_definition"] = owner["definition"]
             await stacks.change(db, service, owner, **changes)
             if owner["owner_id"] is None:
                 break
@@ -183,7 +183,8 @@ async def _group(db: Connection, task: ResourceContext) -> tuple[Row, Row]:
     matches = [
         row
         for row in await rows.filter_in(db, stacks.RESOURCES, "physical_id", [name], "created_us")
-        if row["kind"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP} and not row["replaced"]
+        if row["resolved_type"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP}
+        and not row["replaced"]
     ]
     owner = await stacks.get(db, matches[0]["stack_id"]) if matches else None
     if owner is None or owner["project_id"] != task.stack["project_id"]:
@@ -200,7 +201,7 @@ def _check_rest(owner: Row) -> None:
     """
     if owner["status"] == stacks.IN_PROGRESS:
         raise Refused("ActionInProgress", f"{owner['name']} is currently being changed")
-    is_half_restored = restore.of(owner["wanted"]).get("mark")
+    is_half_restored = restore.of(owner["definition"]).get("mark")
     if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
     if _has_unfinished_update(owner):  # Scaling would resume the update, including its deletions.
@@ -213,9 +214,12 @@ def _check_rest(owner: Row) -> None:
 
 def _has_unfinished_update(stack: Row) -> bool:
     is_failed = (stack["action"], stack["status"]) == (stacks.UPDATE, stacks.FAILED)
-    if not is_failed or stack["owner_id"] is not None or stack["former"] is None:
+    if not is_failed or stack["owner_id"] is not None or stack["previous_definition"] is None:
         return False
-    return any(stack["former"][part] != stack["wanted"][part] for part in abandon_adopt.PARTS)
+    return any(
+        stack["previous_definition"][part] != stack["definition"][part]
+        for part in abandon_adopt.PARTS
+    )
 
 
 def adjusted(size: int, policy: Mapping[str, Any]) -> int:

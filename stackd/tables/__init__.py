@@ -11,10 +11,10 @@ from stackd.tables import (
     deployment,
     event,
     export,
+    job,
     resource,
     snapshot,
     stack,
-    work,
 )
 from stackd.tables.metadata import metadata
 
@@ -24,9 +24,9 @@ __all__ = [
     "deployment",
     "event",
     "export",
+    "job",
     "metadata",
     "resource",
     "snapshot",
     "stack",
-    "work",
 ]

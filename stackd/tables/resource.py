@@ -6,7 +6,8 @@
 - `replaced` means that another resource has taken its name. It is deleted once nothing depends on
   it. A nested stack also sets `replaced` on resources that it dropped (see
   `stackd.engine.retirement`).
-- `needs` names the resources that must be created before it and deleted after it.
+- `type` is the type in the template, and `resolved_type` is its target in the resource registry.
+- `requires` names the resources that must be created before it and deleted after it.
 - `data` is private to the resource type.
 """
 
@@ -33,7 +34,7 @@ resource = sa.Table(
     reference("stack_id", "stack_stack.id", index=True),
     text_column("name", NAME_CHARS),
     text_column("type", NAME_CHARS),
-    text_column("kind", NAME_CHARS),
+    text_column("resolved_type", NAME_CHARS),
     text_column("physical_id", NAME_CHARS, nullable=True),
     text_column("action"),
     text_column("status"),
@@ -44,7 +45,7 @@ resource = sa.Table(
     object_column("properties"),
     object_column("attributes"),
     object_column("metadata"),
-    object_column("needs"),
+    object_column("requires"),
     object_column("data"),
     time_column("created_us"),
     time_column("updated_us"),

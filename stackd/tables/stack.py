@@ -1,10 +1,11 @@
 """Table of stacks.
 
 - `action` and `status` have Heat's values. `revision` increases with each change of the definition.
-- `wanted` is the template with its environment and files (`stackd.template.definition`). `former`
-  is the definition before the last update, kept for rollback.
-- `brief` holds fields that are read for many stacks together: the description, the imported names,
-  and whether the stack ever had hidden parameters.
+- `definition` is the template with its environment and files (`stackd.template.definition`).
+  `previous_definition` is the definition before the last update, kept for rollback.
+- `started_us` is the start of the current or last operation.
+- `summary` holds fields that are read for many stacks together: the description, the imported
+  names, and whether the stack ever had hidden parameters.
 - A nested stack has its parent stack in `owner_id`, and the job of its `root_id` processes it.
 """
 
@@ -37,15 +38,15 @@ stack = sa.Table(
     text_column("status"),
     sa.Column("reason", sa.Text, nullable=False),
     number_column("revision"),
-    object_column("wanted"),
-    object_column("former", nullable=True),
+    object_column("definition"),
+    object_column("previous_definition", nullable=True),
     number_column("timeout_min", nullable=True),
     flag_column("disable_rollback"),
     object_column("tags"),
     time_column("created_us"),
     time_column("updated_us", nullable=True),
-    time_column("begun_us"),
+    time_column("started_us"),
     time_column("deleted_us"),
-    object_column("brief"),
+    object_column("summary"),
     sa.Index(None, "project_id", "name", "deleted_us", unique=True),
 )

@@ -77,7 +77,7 @@ def _within(
             continue
         _, kind, properties = properties_of(design, name)
         assert isinstance(kind, Nested), "external_id is rejected for nested stacks"
-        row: Row = {"id": NOBODY, "name": name, "type": resource.type, "kind": target}
+        row: Row = {"id": NOBODY, "name": name, "type": resource.type, "resolved_type": target}
         row |= {"physical_id": None, "data": {}}
         path = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
         yield path, kind, ResourceContext(service, stack, row, properties)
@@ -85,8 +85,10 @@ def _within(
 
 class _Judge:
     def __init__(self, service: Service, stack: Row) -> None:
-        self._service, self._files = service, stack["wanted"]["files"]
-        read_chars = sum(map(len, self._files.values())) + weight(stack["wanted"]["environment"])
+        self._service, self._files = service, stack["definition"]["files"]
+        read_chars = sum(map(len, self._files.values())) + weight(
+            stack["definition"]["environment"]
+        )
         self._stacks_left = min(STACKS_MAX, READ_CHARS_MAX // read_chars)
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
@@ -129,7 +131,7 @@ class _Judge:
             definition.environment, parameters=values | dict.fromkeys(later, "")
         )
         definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
-        inner = {**task.stack, "name": task.generated_name(), "wanted": _as_stored(definition)}
+        inner = {**task.stack, "name": task.generated_name(), "definition": _as_stored(definition)}
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
         design = ResolvedTemplate(definition, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)

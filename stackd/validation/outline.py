@@ -64,13 +64,18 @@ def within(
     target, kind, properties = properties_of(design, name)
     if not isinstance(kind, Nested):
         return None
-    row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
+    row: Row = {
+        "id": NOBODY,
+        "name": name,
+        "type": design.resources[name].type,
+        "resolved_type": target,
+    }
     row |= {"physical_id": None, "data": {}}
     try:
         definition = kind.nested_definition(
             ResourceContext(service, stack, row, to_preview_value(properties))
         )
-        files = stacks.load_definition(stack["wanted"]).files
+        files = stacks.load_definition(stack["definition"]).files
         environment = definition.environment
         # Undeclared parameters are rejected at creation.
         declared = parsed(definition.template).parameters
@@ -81,7 +86,7 @@ def within(
         inner = {
             **{key: stack[key] for key in ("project_id", "id")},
             "name": f"{stack['name']}-{name}",
-            "wanted": msgspec.to_builtins(definition),
+            "definition": msgspec.to_builtins(definition),
         }
         return inner, ResolvedTemplate(
             definition, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later

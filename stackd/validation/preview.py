@@ -55,7 +55,7 @@ def foresee(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
 
     The reference of a nested stack may come from one of its outputs.
     """
-    kind, after = kind_of(row["kind"], row["name"]), {**row, "attributes": attributes}
+    kind, after = kind_of(row["resolved_type"], row["name"]), {**row, "attributes": attributes}
     data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
     design.add_resource_data([{**after, "status": COMPLETE, "data": data}])
 
@@ -96,7 +96,7 @@ def steps(
                 {**entry, "properties": to_preview_value(after), "because": sorted(other)}
             )
             continue
-        row = {**row, "kind": target, "type": design.resources[name].type}
+        row = {**row, "resolved_type": target, "type": design.resources[name].type}
         is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
         foresee(

@@ -49,14 +49,14 @@ async def _preview_stack(
     """
     async with service.database.read() as db:
         resource_rows = await stacks.resources_of(db, stack["id"])
-    definition = await service.offload(stacks.load_definition, stack["wanted"])
+    definition = await service.offload(stacks.load_definition, stack["definition"])
     design = await service.offload(
         lambda: ResolvedTemplate(definition, stacks.facts_of(stack), evaluate=evaluate)
     )
     await service.offload(room.take, design)
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
-    result.append(({**stack, "wanted": {"secrets": secrets}}, changes))
+    result.append(({**stack, "definition": {"secrets": secrets}}, changes))
     live = await _live(service, stack, design, resource_rows) if design.converges else {}
     for row_id, unchanged in (
         await _unchanged_references(service, stack, design, resource_rows)
@@ -72,12 +72,12 @@ async def _preview_stack(
         nested_definition = msgspec.to_builtins(await service.offload(kind.nested_definition, task))
         inner = {
             **await kind.inner(task),
-            "wanted": nested_definition,
+            "definition": nested_definition,
             "parent_resource": row["name"],
         }
         # These determine the nested stack's rights.
         inner |= {name: stack[name] for name in ("user_id", "action")}
-        inner = stacks.with_files(inner, stack["wanted"]["files"])
+        inner = stacks.with_files(inner, stack["definition"]["files"])
         within = await _preview_stack(service, inner, room, evaluate, result)
         preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
     return design
@@ -92,7 +92,7 @@ async def _unchanged_references(
         name = row["name"]
         if row["replaced"] or row["physical_id"] is None or name not in design.resources:
             continue
-        if references.has_references(kind_of(row["kind"], name).properties):
+        if references.has_references(kind_of(row["resolved_type"], name).properties):
             target, _, properties = await service.offload(properties_of, design, name)
             task = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.unchanged(task, target, properties)
@@ -108,7 +108,9 @@ async def check_update_supported(service: Service, stack: Row) -> None:
     """
     try:
         await levels(
-            service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, ResourceBudget()
+            service,
+            {**stack, "definition": {**stack["definition"], "converge": False}},
+            ResourceBudget(),
         )
     except UnsupportedUpdate:
         raise

@@ -153,7 +153,7 @@ class MeterSite(OrchestrationHarness):
 
         async def forget() -> None:
             async with self.database.write() as db:
-                for table in (alarm.work, alarm.alarm, alarm.quota):
+                for table in (alarm.alarm_job, alarm.alarm, alarm.quota):
                     await db.execute(table.delete())
 
         self.run(forget())

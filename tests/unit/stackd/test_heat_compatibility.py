@@ -94,7 +94,7 @@ def test_administrator_addresses_another_projects_stack_by_name_and_id(
     assert site.stack("PUT", site.path(), body, who="admin").status == 202
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     # Administrator rights do not carry over to another project's stack.
-    assert not site.row()["wanted"]["admins"]
+    assert not site.row()["definition"]["admins"]
 
 
 def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:

@@ -62,7 +62,7 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
     finally:
         sa.event.remove(engine, "before_cursor_execute", note)
     assert statements
-    assert not [statement for statement in statements if "wanted" in statement]
+    assert not [statement for statement in statements if "definition" in statement]
     assert site.aws("DeleteStack", StackName="one")["Error"]["Code"] == "ValidationError"
     site.delete("two")  # The importing stack must be deleted first.
 
@@ -136,7 +136,7 @@ def test_deleted_stack_is_kept_without_its_files(site: OrchestrationHarness) -> 
     site.change(template_of(one=for_test(value={"get_file": "a"})), files={"a": "c"})
     assert site.delete() == "DELETE_COMPLETE"
     row = site.row()
-    assert (row["wanted"]["files"], row["former"]) == ({}, None)
+    assert (row["definition"]["files"], row["previous_definition"]) == ({}, None)
     assert "one" in site.stack("GET", f"{site.path()}/template").body["resources"]
 
 

@@ -68,7 +68,7 @@ def test_files_are_stored_once(site: OrchestrationHarness) -> None:
     async def sizes() -> list[int]:
         async with site.database.read() as db:
             stack_rows = (await db.execute(stacks.TABLE.select())).mappings()
-            return [len(json.dumps(row["wanted"])) for row in stack_rows]
+            return [len(json.dumps(row["definition"])) for row in stack_rows]
 
     assert sum(size > len(text) for size in site.run(sizes())) == 1
 

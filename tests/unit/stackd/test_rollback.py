@@ -167,9 +167,9 @@ def test_unusable_stored_template_fails_the_stack(
     """An older release or a borderline check accepted it. The stack fails or rolls back."""
 
     async def store(row: Row) -> None:
-        definition = {**row["wanted"], "template": {**row["wanted"]["template"], **odd}}
+        definition = {**row["definition"], "template": {**row["definition"]["template"], **odd}}
         async with site.database.write() as db:
-            await rows.update(db, stacks.TABLE, row["id"], {"wanted": definition})
+            await rows.update(db, stacks.TABLE, row["id"], {"definition": definition})
 
     template = template_of(one={**for_test(), "condition": "c1999"})
     template["conditions"] = {"c1999": {"equals": ["a", "a"]}}

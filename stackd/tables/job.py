@@ -5,4 +5,4 @@ from __future__ import annotations
 from core.jobs.queue import job_table
 from stackd.tables.metadata import metadata
 
-work = job_table("stack_work", metadata)
+job = job_table("stack_job", metadata)
