@@ -88,16 +88,18 @@ class RandomString(ResourceType):
         size = values["length"]
         requirements = [
             (
-                CLASSES[character_class.get("class", "lettersdigits")],
-                int(character_class.get("min", 1)),
+                CLASSES[character_class.get("class") or "lettersdigits"],
+                int(character_class.get("min") or 1),
             )
             for character_class in values["character_classes"] or ()
         ]
         requirements += [
-            (sequence["sequence"], int(sequence.get("min", 1)))
+            (sequence["sequence"], int(sequence.get("min") or 1))
             for sequence in values["character_sequences"] or ()
         ]
         requirements = requirements or [(CLASSES[values["sequence"] or "lettersdigits"], 1)]
+        if not all(letters for letters, _ in requirements):
+            raise Refused("Refused", "each entry of character_sequences needs a non-empty sequence")
         if sum(least for _, least in requirements) > size:
             raise Refused(
                 "Refused", "length must not be smaller than the sum of the character class minimums"
