@@ -35,9 +35,9 @@ from dashboard.pages.storage import (
     websites,
 )
 from dashboard.pages.telemetry import alarms, measurements, usage
-from dashboard.render import asset, bare, pack, show
+from dashboard.render import asset, compress, render_anonymous, show
 from dashboard.request_context import PREFIX, ConsoleContext, PageRequest
-from dashboard.services import lacking
+from dashboard.services import missing_for_page
 
 log = logging.getLogger("ringstack.console")
 
@@ -48,10 +48,10 @@ PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/ring/change"): ring.change,
     ("POST", "/ring/devices"): ring.add_device,
     ("POST", "/ring/device/{device}/{action}"): ring.change_device,
-    ("POST", "/ring/{action}"): ring.steer,
+    ("POST", "/ring/{action}"): ring.ring_action,
     ("GET", "/nodes"): nodes.nodes,
     ("GET", "/request"): requests.request,
-    ("GET", "/why"): why.why,
+    ("GET", "/why"): why.explain_placement,
     ("GET", "/buckets"): buckets.buckets,
     ("POST", "/buckets"): buckets.create_bucket,
     ("GET", "/bucket/{bucket}"): buckets.bucket,
@@ -84,7 +84,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/servers/new"): servers.new_server,
     ("POST", "/servers/delete"): servers.delete,
     ("GET", "/server/{server}"): servers.server,
-    ("GET", "/server/{server}/screen"): servers.screen,
+    ("GET", "/server/{server}/screen"): servers.vnc_console,
     ("GET", "/server/{server}/serial"): servers.serial,
     ("GET", "/server/{server}/measurements"): measurements.server,
     ("POST", "/server/{server}/{action}"): servers.act,
@@ -97,14 +97,14 @@ PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/networks"): networks.networks,
     ("POST", "/networks"): networks.create_network,
     ("POST", "/networks/delete"): networks.delete,
-    ("GET", "/networks/map"): networks.drawing,
+    ("GET", "/networks/map"): networks.topology,
     ("GET", "/network/{network}"): routers.network,
     ("GET", "/router/{router}"): routers.router,
     ("POST", "/router/{router}/{action}"): routers.act,
     ("GET", "/addresses"): floating_ips.addresses,
     ("POST", "/addresses"): floating_ips.create_address,
     ("POST", "/addresses/delete"): floating_ips.delete,
-    ("POST", "/address/{address}"): floating_ips.move,
+    ("POST", "/address/{address}"): floating_ips.associate,
     ("GET", "/security-groups"): security_groups.groups,
     ("POST", "/security-groups"): security_groups.create_group,
     ("POST", "/security-groups/delete"): security_groups.delete,
@@ -119,7 +119,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/images/new"): images.new_image,
     ("POST", "/images/delete"): images.delete,
     ("GET", "/image/{image}"): images.image,
-    ("PUT", "/image/{image}/file"): images.take_file,
+    ("PUT", "/image/{image}/file"): images.upload_file,
     ("POST", "/image/{image}/{action}"): images.act,
     ("GET", "/stacks"): stacks.stacks,
     ("POST", "/stacks"): stacks.create_stack,
@@ -132,7 +132,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("POST", "/alarms/delete"): alarms.delete,
     ("GET", "/alarm/{alarm}"): alarms.alarm,
     ("GET", "/usage"): usage.usage,
-    ("GET", "/people"): project_members.people,
+    ("GET", "/people"): project_members.project_members,
     ("POST", "/people"): project_members.add,
     ("POST", "/people/take"): project_members.revoke_roles,
     ("GET", "/users"): users.users,
@@ -152,7 +152,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("POST", "/mapping/{mapping}"): providers.change_mapping,
     ("GET", "/projects"): projects.projects,
     ("POST", "/projects"): projects.create_project,
-    ("GET", "/project/{project}"): project_members.people,
+    ("GET", "/project/{project}"): project_members.project_members,
     ("POST", "/project/{project}"): project_members.add,
     ("GET", "/limits"): projects.limits,
     ("GET", "/project/{project}/limits"): projects.limits,
@@ -172,7 +172,7 @@ POLICY = (
     "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
 SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
-NAMED = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
+CSP_HOST = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
 
 
 class Console:
@@ -186,11 +186,11 @@ class Console:
         visit = PageRequest(self._site, request, {})
         request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
         try:
-            response = await self._answer(visit)
+            response = await self._dispatch(visit)
         except BodyTruncated:
             raise
         except RingstackError as error:
-            response = await self._failed(visit, error)
+            response = await self._error_page(visit, error)
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             text = f"Internal console error. See the log for request {request_id}.\n".encode()
@@ -205,10 +205,10 @@ class Console:
         ]
         if not any(name == "Cache-Control" for name, _ in response.headers):
             response.headers.append(("Cache-Control", "no-store"))
-        pack(request, response)
+        compress(request, response)
         return response
 
-    async def _answer(self, visit: PageRequest) -> Response:
+    async def _dispatch(self, visit: PageRequest) -> Response:
         request = visit.request
         path = request.path.removeprefix(PREFIX)
         if path.startswith("/assets/"):
@@ -231,34 +231,36 @@ class Console:
         if path == "/enter":
             if method == "POST":
                 await visit.read_form(login.FORM_BYTES_MAX)
-            return self._enter(visit)
-        visit.enter(await login.session_of(visit, login.token_of(request)))
+            return self._redeem_ticket(visit)
+        visit.set_session(await login.session_of(visit, login.token_of(request)))
         session = visit.session
         if method == "POST" and not path.endswith("/sign"):
             await visit.read_form()
         if path == "/logout" and method == "POST":
             await login.log_out(visit, session)
-            return login.led(f"{PREFIX}/login", login.set_cookie_header(request, ""))
+            return login.redirect(f"{PREFIX}/login", login.set_cookie_header(request, ""))
         if path == "/project" and method == "POST":
-            moved = await login.into_project(visit, session, visit.field("project"))
+            moved = await login.scope_to_project(visit, session, visit.field("project"))
             if moved is None:
-                return login.led(f"{PREFIX}/overview")
+                return login.redirect(f"{PREFIX}/overview")
             # Revoke the old token, or it would outlive the next logout.
             await login.log_out(visit, session)
-            return login.led(f"{PREFIX}/overview", login.set_cookie_header(request, moved.token))
+            return login.redirect(
+                f"{PREFIX}/overview", login.set_cookie_header(request, moved.token)
+            )
         if path in {"", "/"}:
-            return login.led(f"{PREFIX}/overview")
+            return login.redirect(f"{PREFIX}/overview")
         if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
             now = f"you are now {session.user_name} in {session.project_name or 'no project'}"
             message = (
                 f"No changes were made: the page belongs to another session or project, and {now}."
             )
             raise Refused("OtherProject", message)
-        page, visit.place = page_of(method, path)
+        page, visit.path_params = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
-            return await show(visit, "nowhere.html")
-        if kinds := lacking(path, session.absent):
-            return await show(visit, "absent.html", 404, kinds=kinds)
+            return await show(visit, "no-project.html")
+        if kinds := missing_for_page(path, session.missing_services):
+            return await show(visit, "missing-service.html", 404, kinds=kinds)
         return await page(visit)
 
     async def _log_in(self, visit: PageRequest) -> Response:
@@ -266,7 +268,7 @@ class Console:
         if session is None:
             return _log_in_page(visit, 401, **page_context)
         where = login.safe_redirect_target(visit.field("next"))
-        return login.led(where, login.set_cookie_header(visit.request, session.token))
+        return login.redirect(where, login.set_cookie_header(visit.request, session.token))
 
     async def _ticket(self, visit: PageRequest) -> Response:
         """Return a one-time login link for the token in the `X-Auth-Token` header.
@@ -274,14 +276,14 @@ class Console:
         Pages of other sites cannot send that header.
         """
         token = visit.request.header("x-auth-token") or ""
-        visit.enter(await login.session_of(visit, token))
-        ticket = self._site.tickets.make(visit.session)
+        visit.set_session(await login.session_of(visit, token))
+        ticket = self._site.tickets.create(visit.session)
         url = f"{visit.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
         return Response(
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
         )
 
-    def _enter(self, visit: PageRequest) -> Response:
+    def _redeem_ticket(self, visit: PageRequest) -> Response:
         """Redeem a one-time login link after the user confirms.
 
         The confirmation prevents a link from silently logging the user in to another account.
@@ -294,24 +296,24 @@ class Console:
                 visit, 401, message="This login link has expired or was already used."
             )
         if not is_sure:
-            return bare(visit, "enter.html", ticket=ticket, session=session)
-        self._site.tickets.end(ticket)
-        return login.led(
+            return render_anonymous(visit, "redeem-ticket.html", ticket=ticket, session=session)
+        self._site.tickets.revoke(ticket)
+        return login.redirect(
             f"{PREFIX}/overview", login.set_cookie_header(visit.request, session.token)
         )
 
-    async def _failed(self, visit: PageRequest, error: RingstackError) -> Response:
+    async def _error_page(self, visit: PageRequest, error: RingstackError) -> Response:
         """Render the service's error message, or send a logged-out user to the login page."""
         request = visit.request
         if error.code == "LogIn":
             if request.path == f"{PREFIX}/logout":
-                return login.led(f"{PREFIX}/login", *login.forgotten(request))
+                return login.redirect(f"{PREFIX}/login", *login.clear_cookie_headers(request))
             if request.method != "GET":
-                visit.form = {"next": [_page_before(request)]}
+                visit.form = {"next": [_referring_page(request)]}
                 return _log_in_page(visit, 401, message=error.message, unsent="yes")
             target = f"{request.path}?{request.query}" if request.query else request.path
             where = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
-            return login.led(f"{PREFIX}/login{where}", *login.forgotten(request))
+            return login.redirect(f"{PREFIX}/login{where}", *login.clear_cookie_headers(request))
         missing = isinstance(error, NotFound)
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":
@@ -333,7 +335,7 @@ def _log_in_page(visit: PageRequest, status: int = 200, **page_context: str) -> 
     form_values = {name: visit.field(name) for name in ("name", "domain")}
     following = login.safe_redirect_target(visit.field("next") or visit.query.get("next", ""))
     fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **page_context}
-    return bare(visit, "login.html", status, **form_values, **fixed, next=following)
+    return render_anonymous(visit, "login.html", status, **form_values, **fixed, next=following)
 
 
 def source_of(site: str) -> str:
@@ -343,14 +345,14 @@ def source_of(site: str) -> str:
     same port.
     """
     match = SITE.fullmatch(site)
-    if match is None or NAMED.fullmatch(match[2]):
+    if match is None or CSP_HOST.fullmatch(match[2]):
         return site
     return f"{match[1]}*{match[3] or ''}"
 
 
-def _page_before(request: Request) -> str:
+def _referring_page(request: Request) -> str:
     """Return the page that submitted the form, or "" if it is unknown or not GET-able."""
-    before = login.came_from(request)
+    before = login.referrer_path(request)
     try:
         page_of("GET", before.partition("?")[0].removeprefix(PREFIX))
     except NotFound:

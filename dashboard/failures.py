@@ -29,7 +29,9 @@ def _link(page: str, resource_id: str) -> str:
 
 async def _failed_servers(visit: PageRequest) -> list[Failure]:
     path = f"{servers.TOP}/servers/detail?status=ERROR&limit={LIMIT}"
-    reply = raise_for_status(servers.SERVICE, await visit.ask("GET", path, headers=servers.VERSION))
+    reply = raise_for_status(
+        servers.SERVICE, await visit.call_api("GET", path, headers=servers.VERSION)
+    )
     return [
         Failure(
             f"Server {server['name']} has failed",
@@ -68,7 +70,9 @@ async def _failed_stacks(visit: PageRequest) -> list[Failure]:
 
 async def _firing_alarms(visit: PageRequest) -> list[Failure]:
     query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
-    reply = raise_for_status(alarms.SERVICE, await visit.ask("GET", f"{alarms.TOP}/alarms?{query}"))
+    reply = raise_for_status(
+        alarms.SERVICE, await visit.call_api("GET", f"{alarms.TOP}/alarms?{query}")
+    )
     return [
         Failure(
             f"Alarm {alarm['name']} is firing",

@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from core.http.message import Request, Response
 from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status, reason_of
-from dashboard.services import absent_from
+from dashboard.services import missing_services
 from dashboard.session import Session
 
 TOKENS = "/identity/v3/auth/tokens"
@@ -57,7 +57,7 @@ def set_cookie_header(request: Request, token: str) -> tuple[str, str]:
     return "Set-Cookie", "; ".join(words)
 
 
-def forgotten(request: Request) -> list[tuple[str, str]]:
+def clear_cookie_headers(request: Request) -> list[tuple[str, str]]:
     """Return the headers that clear the session cookie.
 
     Several session cookies mean that another application set one for this path or a parent path.
@@ -80,7 +80,7 @@ async def session_of(visit: PageRequest, token: str) -> Session | None:
     if not token or not token.isascii():
         return None
     headers = {"x-auth-token": token, "x-subject-token": token}
-    reply = await visit.ask("GET", TOKENS, headers=headers)
+    reply = await visit.call_api("GET", TOKENS, headers=headers)
     return _session(token, reply) if reply.status == 200 else None
 
 
@@ -89,7 +89,7 @@ def _session(token: str, reply: Reply) -> Session:
     project = token_body.get("project") or {"id": "", "name": ""}
     user, roles = token_body["user"], tuple(role["name"] for role in token_body.get("roles", []))
     scope_fields = project["id"], project["name"], user["domain"]["id"]
-    absent = absent_from(token_body["catalog"]) if project["id"] else frozenset()
+    absent = missing_services(token_body["catalog"]) if project["id"] else frozenset()
     return Session(token, user["id"], user["name"], *scope_fields, roles, absent)
 
 
@@ -120,7 +120,7 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
         proof = {"user": {**user, "password": password}}
         identity = {"methods": ["password"], "password": proof}
     headers = {RECEIPT: receipt} if receipt and receipt.isascii() else {}
-    reply = await visit.ask("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
+    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
     if reply.status != 201:
         if RECEIPT in reply.headers:
             return None, {"receipt": reply.headers[RECEIPT], "message": "Enter your passcode."}
@@ -134,31 +134,31 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
             message = f"Invalid user name or {'passcode' if passcode else 'password'}."
         return None, {"message": message}
     session = _session(reply.headers["x-subject-token"], reply)
-    return session if session.project_id else await _in_some_project(visit, session), {}
+    return session if session.project_id else await _scope_to_first_project(visit, session), {}
 
 
-async def _in_some_project(visit: PageRequest, session: Session) -> Session:
+async def _scope_to_first_project(visit: PageRequest, session: Session) -> Session:
     """Scope an unscoped session to the user's first project, if there is one."""
     projects = await projects_of(visit, session)
-    scoped_session = await into_project(visit, session, projects[0]["id"]) if projects else None
+    scoped_session = await scope_to_project(visit, session, projects[0]["id"]) if projects else None
     return scoped_session or session
 
 
 async def projects_of(visit: PageRequest, session: Session) -> list[dict[str, Any]]:
     """Return the projects available to the user, sorted by name."""
     headers = {"x-auth-token": session.token}
-    reply = await visit.ask("GET", "/identity/v3/auth/projects", headers=headers)
+    reply = await visit.call_api("GET", "/identity/v3/auth/projects", headers=headers)
     projects: list[dict[str, Any]] = raise_for_status("The identity service", reply).body[
         "projects"
     ]
     return sorted(projects, key=lambda project: str(project["name"]))
 
 
-async def into_project(visit: PageRequest, session: Session, project_id: str) -> Session | None:
+async def scope_to_project(visit: PageRequest, session: Session, project_id: str) -> Session | None:
     """Return a session scoped to another project, or None if access is denied."""
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
-    reply = await visit.ask("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
+    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
@@ -166,7 +166,7 @@ async def set_password(visit: PageRequest, user_id: str, old: str, new: str) -> 
     """Change a user's password. The old password is the only credential needed."""
     body = {"user": {"original_password": old, "password": new}}
     path = f"/identity/v3/users/{quote(user_id, safe='')}/password"
-    return await visit.ask("POST", path, body)
+    return await visit.call_api("POST", path, body)
 
 
 async def log_in_again(visit: PageRequest, session: Session, password: str) -> Session | None:
@@ -177,16 +177,16 @@ async def log_in_again(visit: PageRequest, session: Session, password: str) -> S
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}
     scope = {"scope": {"project": {"id": session.project_id}}} if session.project_id else {}
-    reply = await visit.ask("POST", TOKENS, {"auth": {"identity": identity, **scope}})
+    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, **scope}})
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
 async def log_out(visit: PageRequest, session: Session) -> None:
     """Revoke the session's token."""
-    await visit.ask("DELETE", TOKENS, headers={"x-subject-token": session.token})
+    await visit.call_api("DELETE", TOKENS, headers={"x-subject-token": session.token})
 
 
-def came_from(request: Request) -> str:
+def referrer_path(request: Request) -> str:
     """Return the path and query of the Referer if it is a console page, otherwise ""."""
     referrer = request.header("referer") or ""
     is_own = referrer.startswith(f"{request.site}{PREFIX}/")
@@ -199,7 +199,7 @@ def is_same_origin(request: Request) -> bool:
     Text browsers send no Origin, so the Referer is the fallback.
     """
     origin = request.header("origin")
-    return bool(came_from(request)) if origin is None else origin == request.site
+    return bool(referrer_path(request)) if origin is None else origin == request.site
 
 
 def safe_redirect_target(path: str) -> str:
@@ -211,6 +211,6 @@ def safe_redirect_target(path: str) -> str:
     return path if is_own and "\\" not in path and path.isprintable() else f"{PREFIX}/overview"
 
 
-def led(where: str, *headers: tuple[str, str]) -> Response:
+def redirect(where: str, *headers: tuple[str, str]) -> Response:
     """Return a 303 redirect, which the browser follows with GET."""
     return Response(303, [("Location", where), *headers])

@@ -9,8 +9,8 @@ from typing import NamedTuple
 from core.env import Env
 from dashboard.session import Session
 
-LASTS_US = 600_000_000
-MOST_OF_ONE = 10  # Per user; the oldest tickets are evicted first.
+TICKET_TTL_US = 600_000_000
+PER_USER_MAX = 10  # Per user; the oldest tickets are evicted first.
 
 
 class _Ticket(NamedTuple):
@@ -25,7 +25,7 @@ class LoginLinks:
         self._env = env
         self._tickets: dict[bytes, _Ticket] = {}
 
-    def make(self, session: Session) -> str:
+    def create(self, session: Session) -> str:
         """Create a ticket for a session.
 
         The limit is per user, so other users' tickets are never evicted.
@@ -39,10 +39,10 @@ class LoginLinks:
             for name, entry in valid_tickets.items()
             if entry.session.user_id == session.user_id
         ]
-        for name in user_tickets[::-1][MOST_OF_ONE - 1 :]:
+        for name in user_tickets[::-1][PER_USER_MAX - 1 :]:
             del valid_tickets[name]
         ticket = base64.urlsafe_b64encode(self._env.random_bytes(24)).decode()
-        self._tickets = {**valid_tickets, _name(ticket): _Ticket(session, now_us + LASTS_US)}
+        self._tickets = {**valid_tickets, _name(ticket): _Ticket(session, now_us + TICKET_TTL_US)}
         return ticket
 
     def find(self, ticket: str) -> Session | None:
@@ -50,7 +50,7 @@ class LoginLinks:
         entry = self._tickets.get(_name(ticket))
         return entry.session if entry and entry.until_us > self._env.wall_us() else None
 
-    def end(self, ticket: str) -> None:
+    def revoke(self, ticket: str) -> None:
         """Invalidate a ticket."""
         self._tickets.pop(_name(ticket), None)
 

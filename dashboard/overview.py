@@ -14,21 +14,27 @@ from core.errors import RingstackError
 from core.http.message import Response
 from dashboard import failures
 from dashboard.charts import ring_chart
-from dashboard.pages.admin.common import AWAY, STATES, absent, call_api, headline
+from dashboard.pages.admin.common import (
+    STATES,
+    UNAVAILABLE_STATES,
+    call_api,
+    find_outages,
+    headline,
+)
 from dashboard.render import show, size
 from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status
 
 SLICES = 128
-SHOWN_MAX = 8
+ITEMS_MAX = 8
 NEAR_PERCENT = 80
 REDUNDANCY = "redundancy"  # This finding is shown beside the capacity, where copies are counted.
 QUOTA = "x-account-meta-quota-bytes"
 
 
 class Todo(NamedTuple):
-    """Item in the "Needs attention" list. `sign` is its severity."""
+    """Item in the "Needs attention" list. `severity` is its severity."""
 
-    sign: str
+    severity: str
     title: str
     text: str
     link: str = ""
@@ -40,16 +46,16 @@ class Limit(NamedTuple):
 
     name: str
     used: float
-    most: float
+    maximum: float
     unit: str = ""
 
     @property
     def percent(self) -> float:
         """Usage in percent, capped at 100."""
-        return min(100.0, 100 * self.used / self.most) if self.most else 100.0
+        return min(100.0, 100 * self.used / self.maximum) if self.maximum else 100.0
 
     @property
-    def sign(self) -> str:
+    def severity(self) -> str:
         """Severity: "bad" when full, "warn" when nearly full, otherwise ""."""
         return "bad" if self.percent >= 100 else "warn" if self.percent >= NEAR_PERCENT else ""
 
@@ -60,10 +66,10 @@ class Limit(NamedTuple):
             return ""
         scale = {"B": 1, "GB": 10**9}.get(self.unit)
         if self.unit == "MiB":  # Use the unit in which server sizes are shown.
-            return f"{self.used:,.0f} of {self.most:,.0f} MB"
+            return f"{self.used:,.0f} of {self.maximum:,.0f} MB"
         if scale is None:
-            return f"{self.used:,.0f} of {self.most:,.0f}"
-        return f"{size(int(self.used * scale))} of {size(int(self.most * scale))}"
+            return f"{self.used:,.0f} of {self.maximum:,.0f}"
+        return f"{size(int(self.used * scale))} of {size(int(self.maximum * scale))}"
 
 
 async def overview(visit: PageRequest) -> Response:
@@ -108,9 +114,9 @@ async def overview(visit: PageRequest) -> Response:
             for group in failed
             for failure in group or ()
         ),
-        *full(limits),
+        *limit_warnings(limits),
     ]
-    todos.sort(key=lambda todo: todo.sign != "bad")
+    todos.sort(key=lambda todo: todo.severity != "bad")
     silent = list(dict.fromkeys(silent))
     findings = cloud["health"]["findings"] if cloud else ()
     ring = cloud["ring"] if cloud else None
@@ -120,9 +126,9 @@ async def overview(visit: PageRequest) -> Response:
         headline=summary(cloud, len(todos) + len(silent), visit.session.project_name),
         redundancy=[finding["text"] for finding in findings if finding["name"] == REDUNDANCY],
         silent=silent,
-        todos=todos[:SHOWN_MAX],
-        more=max(0, len(todos) - SHOWN_MAX),
-        here_now=here(account, compute, volumes),
+        todos=todos[:ITEMS_MAX],
+        more=max(0, len(todos) - ITEMS_MAX),
+        resource_counts=resource_summaries(account, compute, volumes),
         limits=sorted(
             (limit for limit in (*limits, *disks) if limit.used), key=lambda limit: -limit.percent
         ),
@@ -135,7 +141,7 @@ async def overview(visit: PageRequest) -> Response:
 
 
 async def _limits(visit: PageRequest, service: str, path: str) -> dict[str, int]:
-    reply = raise_for_status(service, await visit.ask("GET", path))
+    reply = raise_for_status(service, await visit.call_api("GET", path))
     absolute_limits: dict[str, int] = reply.body["limits"]["absolute"]
     return absolute_limits
 
@@ -176,16 +182,16 @@ def disks_of(devices: Sequence[dict[str, Any]]) -> list[Limit]:
     ]
 
 
-def full(limits: Sequence[Limit]) -> list[Todo]:
+def limit_warnings(limits: Sequence[Limit]) -> list[Todo]:
     """Return attention items for the limits that are reached or nearly reached."""
     return [
         Todo(
-            limit.sign,
+            limit.severity,
             f"{limit.name}: {'quota reached' if limit.percent >= 100 else 'quota nearly reached'}",
             f"{limit.text}. Delete unused resources, or request a quota increase.",
         )
         for limit in limits
-        if limit.sign and limit.used
+        if limit.severity and limit.used
     ]
 
 
@@ -196,7 +202,7 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
     if ring["out_of_reach"]:
         text = "Too few of their disks are online. Restore the offline disks first."
         todos.append(Todo("bad", headline(ring), text, ring_url, "View"))
-    gone = absent(ring["devices"])
+    gone = find_outages(ring["devices"])
     if ring["missing"] and not gone and not ring["out_of_reach"]:
         text = (
             "Repair restores missing replicas automatically. If the number does not fall, run "
@@ -214,13 +220,15 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
     lone = {outage.name for outage in gone if not outage.is_node}
     for entry in ring["devices"]:
         state = STATES[entry["state"]]
-        if state.sign and (entry["state"] not in AWAY or entry["name"] in lone):
+        if state.severity and (entry["state"] not in UNAVAILABLE_STATES or entry["name"] in lone):
             lacking = f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
             link = (
-                (f"{ring_url}/change", "Replace…") if entry["state"] in AWAY else (ring_url, "View")
+                (f"{ring_url}/change", "Replace…")
+                if entry["state"] in UNAVAILABLE_STATES
+                else (ring_url, "View")
             )
-            title = f"Disk {entry['name']}: {state.word[0].lower()}{state.word[1:]}"
-            todos.append(Todo(state.sign, title, state.advice + lacking, *link))
+            title = f"Disk {entry['name']}: {state.label[0].lower()}{state.label[1:]}"
+            todos.append(Todo(state.severity, title, state.advice + lacking, *link))
     for entry in cloud["health"]["findings"]:
         is_told = entry["name"].startswith("device ") or entry["name"] in reported
         if is_told or (entry["good"] and not entry["note"]):
@@ -232,7 +240,7 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
         text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."
         link = f"{ring_url}/change", "Review plan"
         todos.append(Todo("warn", "Ring changes are staged", text, *link))
-    return sorted(todos, key=lambda todo: todo.sign != "bad")
+    return sorted(todos, key=lambda todo: todo.severity != "bad")
 
 
 def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) -> str:
@@ -260,7 +268,7 @@ class ResourceSummary(NamedTuple):
     first: str
 
 
-def here(
+def resource_summaries(
     account: Reply | None, compute: dict[str, int] | None, volumes: dict[str, int] | None
 ) -> list[ResourceSummary]:
     """Summarise the project's buckets, servers and volumes."""

@@ -17,7 +17,7 @@ import jinja2
 from core.duration import duration
 from core.http.message import Request, Response
 from dashboard.login import projects_of
-from dashboard.request_context import PREFIX, PageRequest, sent
+from dashboard.request_context import PREFIX, PageRequest, encode_form_name
 
 HERE = Path(__file__).parent
 KINDS = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8"}
@@ -42,7 +42,7 @@ def size(count: int) -> str:
     return f"{value:.{places}f} {UNITS[step]}"
 
 
-def took(us: int) -> str:
+def format_latency(us: int) -> str:
     """Format a duration in microseconds: "4.2 ms", "812 ms", "75.1 s"."""
     if us >= 10_000_000:
         return f"{us / 1e6:,.1f} s"
@@ -115,11 +115,11 @@ TEMPLATES = jinja2.Environment(
 TEMPLATES.filters |= {
     "size": size,
     "moment": moment,
-    "took": took,
+    "latency": format_latency,
     "shell": shell,
     "aws": aws,
     "last": last,
-    "sent": sent,
+    "form_name": encode_form_name,
     "duration": duration,
 }
 TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
@@ -134,14 +134,14 @@ async def show(visit: PageRequest, template: str, status: int = 200, **context: 
     session = visit.session
     if "projects" not in context:
         context["projects"] = await projects_of(visit, session)
-    return bare(visit, template, status, session=session, **context)
+    return render_anonymous(visit, template, status, session=session, **context)
 
 
 async def confirm(visit: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
     """Render a confirmation page that resubmits the form with `sure` added."""
     return await show(
         visit,
-        "certain.html",
+        "confirm.html",
         fields=[(name, value) for name, values in visit.form.items() for value in values],
         title=title,
         warning=warning,
@@ -150,7 +150,9 @@ async def confirm(visit: PageRequest, title: str, warning: str, button: str, bac
     )
 
 
-def bare(visit: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
+def render_anonymous(
+    visit: PageRequest, template: str, status: int = 200, **context: Any
+) -> Response:
     """Render a template without requiring a session."""
     text = TEMPLATES.get_template(template).render(visit=visit, **context)
     if "session" in context:  # Added here so that no form can omit it.
@@ -159,7 +161,7 @@ def bare(visit: PageRequest, template: str, status: int = 200, **context: Any) -
     return Response(status, [("Content-Type", "text/html; charset=utf-8")], text.encode())
 
 
-def pack(request: Request, response: Response) -> None:
+def compress(request: Request, response: Response) -> None:
     """Compress a response with gzip if the browser accepts it and it is safe.
 
     Compressed length can leak page content to an attacker that injects text and observes the

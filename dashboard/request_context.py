@@ -35,7 +35,7 @@ JSON = "application/json"
 Apis = Callable[[Request], Awaitable[Response]]
 
 
-def sent(name: str) -> str:
+def encode_form_name(name: str) -> str:
     """Encode a name for a form field, because browsers normalise line endings."""
     return name.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
 
@@ -79,7 +79,7 @@ class PageRequest:
     ) -> None:
         self.site = site
         self.request = request
-        self.place = path_variables  # Variables of the route's path.
+        self.path_params = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
         self.form: dict[str, list[str]] = {}
         self._session: Session | None = None
@@ -91,7 +91,7 @@ class PageRequest:
             raise Refused("LogIn", "Log in first.")
         return self._session
 
-    def enter(self, session: Session | None) -> None:
+    def set_session(self, session: Session | None) -> None:
         """Set the session for this request."""
         self._session = session
 
@@ -108,7 +108,7 @@ class PageRequest:
         return self.form.get(name, [""])[0]
 
     def names(self, field: str) -> list[str]:
-        """Return the object names in a form field, reversing the encoding of `sent`."""
+        """Return the object names in a form field, reversing the encoding of `encode_form_name`."""
         return [unquote(value) for value in self.form.get(field, []) if value]
 
     @property
@@ -123,7 +123,7 @@ class PageRequest:
 
     # -- API calls with the user's token ----------------------------------------------------------
 
-    async def ask(
+    async def call_api(
         self,
         method: str,
         target: str,
@@ -213,12 +213,12 @@ def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
     reason = reason_of(reply.body) or text.strip()[:500] or "no reason given"
-    raise noted(
+    raise with_request_id(
         kind(str(reply.status), f"{service} returned {reply.status}: {reason}"), reply.headers
     )
 
 
-def noted(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
+def with_request_id(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
     """Attach the response's request ID to an error as a note, for the error page."""
     if request_id := headers.get("x-openstack-request-id") or headers.get("x-amz-request-id"):
         error.add_note(request_id)

@@ -10,7 +10,7 @@ from core.auth.access_rules import type_of
 
 # Patterns match the start of a path below the console prefix. Other pages need only the Identity
 # service.
-NEEDS = {
+REQUIRED_SERVICES = {
     "object-store": re.compile(r"buckets?\b"),
     "compute": re.compile(r"servers?\b"),
     "block-storage": re.compile(r"(volume|backup)s?\b"),
@@ -24,11 +24,13 @@ NEEDS = {
 }
 
 
-def absent_from(catalog: Sequence[dict[str, Any]]) -> frozenset[str]:
+def missing_services(catalog: Sequence[dict[str, Any]]) -> frozenset[str]:
     """Return the required service types that have no endpoint in a token's catalog."""
-    return frozenset(NEEDS) - {type_of(entry["type"]) for entry in catalog if entry["endpoints"]}
+    return frozenset(REQUIRED_SERVICES) - {
+        type_of(entry["type"]) for entry in catalog if entry["endpoints"]
+    }
 
 
-def lacking(path: str, absent: frozenset[str]) -> list[str]:
+def missing_for_page(path: str, absent: frozenset[str]) -> list[str]:
     """Return the service types in `absent` that the page at `path` requires."""
-    return [kind for kind in sorted(absent) if NEEDS[kind].match(path.lstrip("/"))]
+    return [kind for kind in sorted(absent) if REQUIRED_SERVICES[kind].match(path.lstrip("/"))]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dashboard.services import lacking
+from dashboard.services import missing_for_page
 
 WRITERS = frozenset({"admin", "manager", "member", "swiftoperator"})
 
@@ -19,11 +19,13 @@ class Session(NamedTuple):
     project_name: str
     domain_id: str = "default"  # The user's domain.
     roles: tuple[str, ...] = ()
-    absent: frozenset[str] = frozenset()  # Service types missing from the token's catalog.
+    missing_services: frozenset[str] = (
+        frozenset()
+    )  # Service types missing from the token's catalog.
 
     def offers(self, path: str) -> bool:
         """Return True if the services that a page needs exist, so it can be shown."""
-        return not lacking(path, self.absent)
+        return not missing_for_page(path, self.missing_services)
 
     @property
     def account(self) -> str:

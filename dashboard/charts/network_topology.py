@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-STEP = 20  # Pixels between lanes.
-HIGH = 36  # Row height in pixels.
+LANE_WIDTH = 20  # Pixels between lanes.
+ROW_HEIGHT = 36  # Row height in pixels.
 
 
 class TopologyNode(NamedTuple):
@@ -34,7 +34,7 @@ class Row(NamedTuple):
     resource is attached to.
     """
 
-    thing: TopologyNode
+    node: TopologyNode
     above: tuple[int, ...]
     below: tuple[int, ...]
     dots: tuple[int, ...]
@@ -42,9 +42,9 @@ class Row(NamedTuple):
     @property
     def paths(self) -> list[str]:
         """SVG paths for this row: vertical lanes and a horizontal line joining the dots."""
-        half = HIGH // 2
+        half = ROW_HEIGHT // 2
         lines = [f"M{_x(lane)} 0V{half}" for lane in self.above]
-        lines += [f"M{_x(lane)} {half}V{HIGH}" for lane in self.below]
+        lines += [f"M{_x(lane)} {half}V{ROW_HEIGHT}" for lane in self.below]
         if len(self.dots) > 1:
             lines.append(f"M{_x(min(self.dots))} {half}H{_x(max(self.dots))}")
         return lines
@@ -59,13 +59,13 @@ class Row(NamedTuple):
         """All IP addresses of the resource."""
         return [
             address
-            for network_addresses in self.thing.places.values()
+            for network_addresses in self.node.places.values()
             for address in network_addresses
         ]
 
 
 def _x(lane: int) -> int:
-    return STEP // 2 + STEP * lane
+    return LANE_WIDTH // 2 + LANE_WIDTH * lane
 
 
 def topology_nodes(
@@ -124,7 +124,7 @@ def ordered(nodes: Sequence[TopologyNode]) -> list[TopologyNode]:
     return [node for group in groups for node in group] + alone
 
 
-def drawn(nodes: Sequence[TopologyNode]) -> list[Row]:
+def layout(nodes: Sequence[TopologyNode]) -> list[Row]:
     """Return the rows of the diagram from top to bottom."""
     rows = ordered(nodes)
     first = {node.id: index for index, node in enumerate(rows) if node.id in node.places}
@@ -148,4 +148,4 @@ def drawn(nodes: Sequence[TopologyNode]) -> list[Row]:
 
 def width(rows: Sequence[Row]) -> int:
     """Return the width of the diagram in pixels."""
-    return STEP * (1 + max((max(row.dots, default=0) for row in rows), default=0))
+    return LANE_WIDTH * (1 + max((max(row.dots, default=0) for row in rows), default=0))

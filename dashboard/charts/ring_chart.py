@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 # Size of the drawing, and the outer and inner radii of its band.
 SIZE, OUTER, INNER = 520, 246, 140
-OPEN = 4  # Width in slices of the gap that holds the circles' numbers.
+LABEL_GAP = 4  # Width in slices of the gap that holds the circles' numbers.
 SHADES = 4
 SPOKES_MAX = 256
 CHART_S_MIN = 2 * 86_400
@@ -33,11 +33,11 @@ class Stroke(NamedTuple):
 class Drawing(NamedTuple):
     """Ring chart.
 
-    `turn` is the circumference in slices, `angle` is the start angle and `labels` are the y
+    `circumference` is in slices, `angle` is the start angle and `labels` are the y
     coordinates of the circles' numbers.
     """
 
-    turn: int
+    circumference: int
     angle: float
     strokes: list[Stroke]
     spokes: str
@@ -82,9 +82,9 @@ def ring(places: Mapping[str, Any], *, small: bool = False) -> Drawing:
             if marked[name]:
                 thick = width / 3 if kind == "lost" and not small else width
                 strokes.append(Stroke(radius, thick, kind, dashes(marked[name], count)))
-    turn = count + OPEN
+    turn = count + LABEL_GAP
     # Offset so that the browser's arc joints fall between slices.
-    angle = (OPEN / 2 + 0.5) * 360 / turn - 90
+    angle = (LABEL_GAP / 2 + 0.5) * 360 / turn - 90
     spokes = "" if small or count > SPOKES_MAX else _spokes(count)
     labels = [SIZE / 2 - radius + 4.5 for radius in radii]
     return Drawing(turn, angle, strokes, spokes, [] if small else labels)
@@ -96,7 +96,7 @@ def dashes(on: Collection[int], count: int) -> str:
     It has one number per run, starts with an "on" run and ends with the ring's gap.
     """
     runs, state = [0], True
-    for flag in [*(slice_index in on for slice_index in range(count)), *[False] * OPEN]:
+    for flag in [*(slice_index in on for slice_index in range(count)), *[False] * LABEL_GAP]:
         if flag != state:
             runs.append(0)
             state = flag
@@ -108,7 +108,7 @@ def _spokes(count: int) -> str:
     """Return an SVG path with a radial line between each pair of adjacent slices."""
     lines, middle = [], SIZE / 2
     for slice_index in range(1, count):
-        angle = 2 * math.pi * (slice_index + OPEN / 2) / (count + OPEN)
+        angle = 2 * math.pi * (slice_index + LABEL_GAP / 2) / (count + LABEL_GAP)
         x, y = math.sin(angle), -math.cos(angle)
         inner, outer = INNER - 4, OUTER + 4
         begin = f"{middle + inner * x:.1f} {middle + inner * y:.1f}"
@@ -142,7 +142,7 @@ class Chart(NamedTuple):
     """
 
     line: str
-    guess: str
+    projection: str
     now: float
     past_s: float
     future_s: float

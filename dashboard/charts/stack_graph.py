@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 WIDE, HIGH = 168, 32  # Size of a node in pixels.
 NAME_CHARS = 18
-DRAWN_MAX = 60
+NODES_MAX = 60
 
 
 class NodePosition(NamedTuple):
@@ -25,16 +25,16 @@ class Layers(NamedTuple):
 
     width: int
     height: int
-    places: list[NodePosition]
+    positions: list[NodePosition]
     lines: list[str]
 
 
-def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
+def layout(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
     """Lay out the resources listed by the Orchestration API.
 
-    Return None for fewer than two resources or more than `DRAWN_MAX`.
+    Return None for fewer than two resources or more than `NODES_MAX`.
     """
-    if not 1 < len(resources) <= DRAWN_MAX:
+    if not 1 < len(resources) <= NODES_MAX:
         return None
     by_name = {resource["resource_name"]: resource for resource in resources}
     needs: dict[str, set[str]] = {name: set() for name in by_name}
@@ -58,7 +58,9 @@ def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
         for name in column
     }
     lines = [
-        _line(places[need], places[name]) for name in places for need in sorted(_near(needs, name))
+        _line(places[need], places[name])
+        for name in places
+        for need in sorted(_direct_dependencies(needs, name))
     ]
     return Layers(WIDE * len(columns), HIGH * max(map(len, columns)), list(places.values()), lines)
 
@@ -96,7 +98,7 @@ def _columns(needs: Mapping[str, set[str]]) -> list[list[str]]:
     return [column for column in columns if column]
 
 
-def _near(needs: Mapping[str, set[str]], name: str) -> set[str]:
+def _direct_dependencies(needs: Mapping[str, set[str]], name: str) -> set[str]:
     """Return a resource's direct dependencies, omitting those implied transitively."""
     through: set[str] = set()
     waiting = list(needs[name])

@@ -21,7 +21,7 @@ class Curve(NamedTuple):
     name: str
     path: str
     now: str
-    most: str
+    maximum: str
 
 
 class Chart(NamedTuple):

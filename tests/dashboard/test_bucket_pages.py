@@ -12,7 +12,7 @@ from core.http.message import Request
 from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import rule_of
 from dashboard.pages.storage.s3_client import element
-from dashboard.request_context import PageRequest, sent
+from dashboard.request_context import PageRequest, encode_form_name
 from tests.dashboard.test_identity_pages import add_colleague
 from tests.dashboard.visitor import LoadedPage
 from tests.support.console_harness import ConsoleSite, Person
@@ -134,7 +134,7 @@ def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
         assert bucket.swift_request("PUT", HOSTILE, body) == 201
     where = f"{bucket.place}/object?{urlencode({'name': HOSTILE})}"
     _, oldest = versions_of(admin.get(where))
-    about = {"name": sent(HOSTILE), "id": oldest}
+    about = {"name": encode_form_name(HOSTILE), "id": oldest}
     restored = admin.post(f"{bucket.place}/version/restore", **about)
     assert "Size 5 bytes" in restored.main
     assert len(versions_of(restored)) == 3
@@ -338,7 +338,7 @@ def test_transition_rules_are_described_in_words() -> None:
         element("Transition", element("Date", "2030-01-01T00:00:00.000Z"), kind),
         element("NoncurrentVersionTransition", *old),
     )
-    assert rule_of(rule).does == [
+    assert rule_of(rule).actions == [
         "objects transition to GLACIER_IR after 1 day",
         "objects transition to GLACIER_IR on 2030-01-01",
         "noncurrent versions transition to GLACIER_IR after 9 days, except the newest 2",
@@ -408,7 +408,9 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
     assert keys.values("//form[@action='/console/keys']") == []
     headers = {"x-auth-token": reader.token, "x-subject-token": reader.token}
     validation = site.run(
-        PageRequest(site.site, Request("GET", "/", "", {}), {}).ask("GET", TOKENS, headers=headers)
+        PageRequest(site.site, Request("GET", "/", "", {}), {}).call_api(
+            "GET", TOKENS, headers=headers
+        )
     )
     user = validation.body["token"]["user"]["id"]
     path = f"/identity/v3/users/{user}/credentials/OS-EC2"
@@ -425,7 +427,7 @@ def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person
     bucket = NewBucket(site, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.swift_request("PUT", ODD, b"")
-    fields = dict.fromkeys(FIELDS, ODD) | {"name": sent(ODD), "sure": "yes"}
+    fields = dict.fromkeys(FIELDS, ODD) | {"name": encode_form_name(ODD), "sure": "yes"}
     failed = []
     for view, actions in ACTIONS.items():
         responses = [

@@ -104,9 +104,9 @@ def test_free_range_avoids_used_cidrs() -> None:
 
 
 def test_task_state_takes_precedence_over_status() -> None:
-    assert state_of({"status": "ACTIVE", "OS-EXT-STS:task_state": "powering-off"}).passing
-    assert state_of({"status": "SHUTOFF"}).word == "Stopped"
-    assert state_of({"status": "VERIFY_RESIZE"}).word == "Verify resize"
+    assert state_of({"status": "ACTIVE", "OS-EXT-STS:task_state": "powering-off"}).is_transient
+    assert state_of({"status": "SHUTOFF"}).label == "Stopped"
+    assert state_of({"status": "VERIFY_RESIZE"}).label == "Verify resize"
 
 
 def test_server_disks_are_listed_by_name() -> None:

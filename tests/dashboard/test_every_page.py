@@ -14,7 +14,7 @@ from core.http.message import Request
 from dashboard import failures
 from dashboard.app import PAGES
 from dashboard.pages.storage.buckets import Row
-from dashboard.render import bare, pack
+from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
 from tests.support.console_harness import ConsoleSite, Person
@@ -95,7 +95,7 @@ def test_long_listing_is_small_when_compressed() -> None:
         "path": [("b", "")],
     }
     visit = PageRequest(cast("ConsoleContext", None), request, {})
-    page = bare(
+    page = render_anonymous(
         visit,
         "bucket.html",
         session=session,
@@ -107,10 +107,10 @@ def test_long_listing_is_small_when_compressed() -> None:
     plain = page.body
     request.scheme = "https"
     request.headers[b"sec-fetch-site"] = b"cross-site"
-    pack(request, page)
+    compress(request, page)
     assert page.body == plain
     request.headers[b"sec-fetch-site"] = b"same-origin"
-    pack(request, page)
+    compress(request, page)
     assert isinstance(page.body, bytes)
     assert gzip.decompress(page.body) == plain
     assert len(page.body) <= PAGE_BYTES_MAX

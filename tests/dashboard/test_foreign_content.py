@@ -13,7 +13,7 @@ import pytest
 
 from core.api.client import Client
 from core.http.message import Request, Response
-from dashboard.login_links import MOST_OF_ONE, LoginLinks
+from dashboard.login_links import PER_USER_MAX, LoginLinks
 from dashboard.pages.network.networks import free_range
 from dashboard.pages.storage.buckets import path_to
 from dashboard.render import TEMPLATES
@@ -135,12 +135,12 @@ def test_login_tickets_are_limited_per_user() -> None:
         env = world.env()
         tickets = LoginLinks(env)
         victim, other = Session("t", "v", "", "", ""), Session("u", "o", "", "", "")
-        victim_ticket = tickets.make(victim)
-        many = [tickets.make(other) for _ in range(500)]
+        victim_ticket = tickets.create(victim)
+        many = [tickets.create(other) for _ in range(500)]
         assert tickets.find(victim_ticket) == victim
-        assert [tickets.find(ticket) for ticket in many].count(other) == MOST_OF_ONE
+        assert [tickets.find(ticket) for ticket in many].count(other) == PER_USER_MAX
         assert tickets.find(many[-1]) == other
-        tickets.end(many[-1])
+        tickets.revoke(many[-1])
         assert tickets.find(many[-1]) is None
         await asyncio.sleep(601)
         assert tickets.find(victim_ticket) is None
@@ -161,7 +161,7 @@ def test_apis_receive_the_browsers_origin() -> None:
         request = Request("GET", "/console/servers", "", {b"host": b"cloud.test"})
         request.scheme = "https"
         assert (
-            await PageRequest(site, request, {}).ask("GET", "/compute")
+            await PageRequest(site, request, {}).call_api("GET", "/compute")
         ).body == "https://cloud.test"
 
     run(work)

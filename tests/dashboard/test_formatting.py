@@ -8,7 +8,7 @@ from urllib.parse import unquote
 import pytest
 
 from dashboard.render import is_harmless, moment, shell, size
-from dashboard.request_context import reason_of, sent
+from dashboard.request_context import encode_form_name, reason_of
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def test_option_like_and_traversal_names_are_unsafe() -> None:
 
 
 def test_names_round_trip_through_forms() -> None:
-    assert unquote(sent("100%0A\r\n é")) == "100%0A\r\n é"
+    assert unquote(encode_form_name("100%0A\r\n é")) == "100%0A\r\n é"
 
 
 def test_reason_is_extracted_from_each_error_format() -> None:

@@ -274,7 +274,7 @@ def test_system_role_has_empty_scope() -> None:
         "links": links,
     }
     [grant] = grants_of([assignment])
-    assert (grant.place, grant.path) == ("", "system/users/u/roles/r")
+    assert (grant.scope, grant.path) == ("", "system/users/u/roles/r")
 
 
 def test_identity_provider_can_be_managed(admin: Person) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dashboard.pages.compute.images import described, state_of
+from dashboard.pages.compute.images import infer_name_and_format, state_of
 from tests.support.console_harness import ConsoleSite, Person
 from tests.support.web_server import WebServer
 
@@ -116,12 +116,12 @@ def test_resources_created_from_image_are_listed(site: ConsoleSite, admin: Perso
     ],
 )
 def test_name_and_format_are_derived_from_url(url: str, found: tuple[str, str]) -> None:
-    assert described(url) == found
+    assert infer_name_and_format(url) == found
 
 
 def test_failed_import_is_distinguished_from_pending() -> None:
     image = {"status": "queued", "os_glance_failed_import": "", "os_glance_import_task": "t"}
-    assert state_of(image).passing
-    assert state_of({"status": "queued", "os_glance_failed_import": "ring"}).word == "Failed"
-    assert state_of({"status": "queued"}).word == "Queued"
-    assert state_of({"status": "killed"}).sign == "bad"
+    assert state_of(image).is_transient
+    assert state_of({"status": "queued", "os_glance_failed_import": "ring"}).label == "Failed"
+    assert state_of({"status": "queued"}).label == "Queued"
+    assert state_of({"status": "killed"}).severity == "bad"

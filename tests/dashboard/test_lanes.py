@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.network_topology import TopologyNode, drawn, ordered, topology_nodes, width
+from dashboard.charts.network_topology import TopologyNode, layout, ordered, topology_nodes, width
 
 
 def network(name: str, *, outside: bool = False) -> dict[str, Any]:
@@ -49,7 +49,7 @@ def lane(kind: str, name: str, *places: str) -> TopologyNode:
 
 
 def test_lane_runs_from_its_network_to_its_last_member() -> None:
-    rows = drawn(
+    rows = layout(
         [
             lane("network", "b"),
             lane("network", "a"),
@@ -59,7 +59,7 @@ def test_lane_runs_from_its_network_to_its_last_member() -> None:
             lane("server", "db", "a", "b"),
         ]
     )
-    assert [row.thing.name for row in rows] == ["world", "a", "way", "web", "b", "db"]
+    assert [row.node.name for row in rows] == ["world", "a", "way", "web", "b", "db"]
     assert [(row.above, row.below, row.dots) for row in rows] == [
         ((), (0,), (0,)),
         ((0,), (0, 1), (1,)),
@@ -81,5 +81,5 @@ def test_node_without_visible_network_comes_last() -> None:
         lane("network", "a"),
     ]
     assert [node.name for node in ordered(nodes)] == ["a", "b", "hidden", "x"]
-    assert [row.dots for row in drawn(nodes)] == [(0,), (0,), (), ()]
+    assert [row.dots for row in layout(nodes)] == [(0,), (0,), (), ()]
     assert width([]) == 20

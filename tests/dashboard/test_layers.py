@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.stack_graph import DRAWN_MAX, WIDE, drawing
+from dashboard.charts.stack_graph import NODES_MAX, WIDE, layout
 
 
 def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:
@@ -24,17 +24,17 @@ def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[
 
 def test_resource_is_drawn_right_of_its_dependencies() -> None:
     """Each is as close to its dependents as possible, and transitive edges are omitted."""
-    drawn = drawing(listed({"a": "", "b": "a", "c": "ab", "d": "", "e": "cd"}))
+    drawn = layout(listed({"a": "", "b": "a", "c": "ab", "d": "", "e": "cd"}))
     assert drawn is not None
-    columns = {position.name: position.x // WIDE for position in drawn.places}
+    columns = {position.name: position.x // WIDE for position in drawn.positions}
     assert columns == {"a": 0, "b": 1, "c": 2, "d": 2, "e": 3}
     assert len(drawn.lines) == 4
-    assert len({(position.x, position.y) for position in drawn.places}) == 5
+    assert len({(position.x, position.y) for position in drawn.positions}) == 5
 
 
 def test_empty_or_oversized_stack_is_not_drawn() -> None:
-    assert drawing([]) is None
-    assert drawing(listed({f"r{at}": "" for at in range(DRAWN_MAX + 1)})) is None
-    circle = drawing(listed({"a": "b", "b": "a"}))
+    assert layout([]) is None
+    assert layout(listed({f"r{at}": "" for at in range(NODES_MAX + 1)})) is None
+    circle = layout(listed({"a": "b", "b": "a"}))
     assert circle is not None
-    assert len(circle.places) == 2
+    assert len(circle.positions) == 2

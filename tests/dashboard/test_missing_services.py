@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from dashboard.app import PAGES
-from dashboard.services import NEEDS, lacking
+from dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.test_compute_pages import until
 from tests.dashboard.visitor import Visitor
 from tests.support.console_harness import ConsoleSite, Person
@@ -34,9 +34,11 @@ def disable(site: ConsoleSite, admin: Person, *kinds: str) -> None:
 
 
 def test_each_page_declares_its_required_services() -> None:
-    free = {path for _, path in PAGES if not lacking(path, frozenset(NEEDS))}
+    free = {path for _, path in PAGES if not missing_for_page(path, frozenset(REQUIRED_SERVICES))}
     assert {path for path in free if not path[1:].startswith(OF_IDENTITY)} == set()
-    assert lacking("/bucket/measurements", frozenset(NEEDS)) == ["object-store"]
+    assert missing_for_page("/bucket/measurements", frozenset(REQUIRED_SERVICES)) == [
+        "object-store"
+    ]
 
 
 def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
@@ -67,7 +69,7 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleSite) -> None:
     """The operator API is not served here. With only identity, no link leads to a missing page."""
     site, admin = own_site, Person(own_site)
     assert "Some data is unavailable" in admin.get("/console/overview").main
-    disable(site, admin, *NEEDS, "volumev3")
+    disable(site, admin, *REQUIRED_SERVICES, "volumev3")
     page = admin.get("/console/overview")
     assert "Needs attention" not in page.main
     assert page.values(MENU) == ["Overview", "Access keys", "Users", "Quotas"]

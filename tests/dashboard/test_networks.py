@@ -15,7 +15,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.errors import Refused
-from dashboard.pages.network.security_groups import describe_rule, rule_from_form, whence
+from dashboard.pages.network.security_groups import describe_remote, describe_rule, rule_from_form
 from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
@@ -179,8 +179,8 @@ def test_rules_are_described_in_words() -> None:
     words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "All traffic"]
     assert [describe_rule(rule(*case)) for case in cases] == words
     other = {"remote_group_id": "g", "remote_ip_prefix": None, "ethertype": "IPv4"}
-    assert whence(other, {}) == "servers in another group"
-    assert whence({**other, "remote_group_id": None}, {}) == "anywhere (IPv4)"
+    assert describe_remote(other, {}) == "servers in another group"
+    assert describe_remote({**other, "remote_group_id": None}, {}) == "anywhere (IPv4)"
 
 
 @pytest.mark.parametrize("port", ["", "x", "-80", "1-2-3", "²"])

@@ -9,7 +9,7 @@ import pytest
 
 from core.installation import Installation
 from dashboard.charts import ring_chart
-from dashboard.overview import Limit, full, summary, todos_of
+from dashboard.overview import Limit, limit_warnings, summary, todos_of
 from dashboard.pages.admin.common import headline
 from dashboard.pages.admin.requests import waterfall
 from tests.dashboard.visitor import Visitor
@@ -133,8 +133,8 @@ def test_circles_are_named_by_failure_domain() -> None:
 def test_full_limits_are_reported() -> None:
     """Limits that are unused or far from full need no attention."""
     limits = [Limit("Servers", 10, 10), Limit("Memory", 900, 1024, "MiB"), Limit("Volumes", 0, 0)]
-    warnings = full([*limits, Limit("Disk space", 1, 100, "GB")])
-    assert [(warning.sign, warning.title) for warning in warnings] == [
+    warnings = limit_warnings([*limits, Limit("Disk space", 1, 100, "GB")])
+    assert [(warning.severity, warning.title) for warning in warnings] == [
         ("bad", "Servers: quota reached"),
         ("warn", "Memory: quota nearly reached"),
     ]
@@ -170,5 +170,5 @@ def test_space_chart_extends_to_projected_full_time() -> None:
     chart = ring_chart.space(history, 4 * day)
     assert chart is not None
     assert chart.line.startswith("0.0 80.0L")
-    assert chart.guess == "M375.0 40.0L600.0 16.0"
+    assert chart.projection == "M375.0 40.0L600.0 16.0"
     assert ring_chart.space(history[:2], None) is None

@@ -11,8 +11,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
-from dashboard.request_context import sent
+from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETE_BATCH_SIZE
+from dashboard.request_context import encode_form_name
 from tests.dashboard.things import fill
 from tests.dashboard.visitor import LoadedPage, Visitor
 from tests.support.running_cloud import RunningCloud
@@ -95,7 +95,7 @@ def test_object_preview_never_executes_content(admin: Visitor) -> None:
 def test_bulk_delete_runs_in_steps_with_progress(admin: Visitor, cloud: RunningCloud) -> None:
     """Each step carries the remaining work. A folder with a similar name is kept."""
     admin.post("/console/buckets", name="crowded")
-    names = [f"b/{number:04}" for number in range(DELETED_AT_ONCE)]
+    names = [f"b/{number:04}" for number in range(DELETE_BATCH_SIZE)]
     fill(cloud, "crowded", [*names, "a/1", "bb/1", "c/1", "loose"])
     delete_path = "/console/bucket/crowded/delete"
     step = admin.post(delete_path, folder=["a/", "b/", "c/"], object=["loose"], sure="yes")
@@ -344,7 +344,7 @@ def test_commands_treat_object_names_literally(
     assert [
         version["Key"] for version in json.loads(run(object_page, "list-object"))["Versions"]
     ] == [name] * 3
-    admin.post(f"{bucket_path}/delete", object=[sent(name)], sure="yes")
+    admin.post(f"{bucket_path}/delete", object=[encode_form_name(name)], sure="yes")
     run(f"{bucket_path}/versions", "delete-object")
     assert "None found" in admin.get(f"{bucket_path}/versions").main
     admin.post(f"{bucket_path}/website/serve", index="index.html", error=name)

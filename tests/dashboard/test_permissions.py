@@ -32,7 +32,7 @@ NARROW = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
 def sentences(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
     """Return the summary sentences for a policy."""
     lines = lines_of(Rules(policy_of(*policy_statements), **rules), "pictures", {PROJECT: "demo"})
-    return [f"{line.who} {line.sentence}" for line in lines]
+    return [f"{line.principal} {line.sentence}" for line in lines]
 
 
 def policy_of(*policy_statements: dict[str, Any]) -> str:
@@ -87,7 +87,7 @@ def test_acls_are_described_in_words() -> None:
         "members of project x may read, list (container ACL)",
     ]
     blocked = lines_of(Rules(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
-    assert [line.who for line in blocked if not line.held_back] == ["members of project x"]
+    assert [line.principal for line in blocked if not line.is_blocked] == ["members of project x"]
 
 
 @pytest.mark.parametrize("blocked", [False, True])

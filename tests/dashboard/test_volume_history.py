@@ -10,7 +10,7 @@ import pytest
 from blockd.db import snapshots, volumes
 from core.http.message import Request
 from dashboard.pages.compute.servers import DETACH_S, detaching
-from dashboard.pages.storage.volumes import past_of
+from dashboard.pages.storage.volumes import recovery_window
 from dashboard.request_context import PageRequest
 from tests.support.console_harness import ConsoleSite, Person
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
@@ -94,11 +94,11 @@ def test_history_window_of_volume() -> None:
     types = [{"name": "hour", "extra_specs": {"ringstack:retention_s": "3600"}}, {"name": "none"}]
     volume = {"volume_type": "hour", "created_at": "2026-01-31T12:00:00.500000"}
     noon_us = 1769860800 * 1_000_000
-    assert past_of(volume, types, noon_us + 61_000_000) == ("2026-01-31T12:00:01", 60)
-    assert past_of(volume, types, noon_us + 7200_000_000) == ("2026-01-31T13:00:00", 3600)
-    assert past_of(volume, types, noon_us) is None
-    assert past_of({**volume, "source_volid": "x"}, types, noon_us + 7200_000_000) is None
-    assert past_of({**volume, "volume_type": "none"}, types, noon_us + 7200_000_000) is None
+    assert recovery_window(volume, types, noon_us + 61_000_000) == ("2026-01-31T12:00:01", 60)
+    assert recovery_window(volume, types, noon_us + 7200_000_000) == ("2026-01-31T13:00:00", 3600)
+    assert recovery_window(volume, types, noon_us) is None
+    assert recovery_window({**volume, "source_volid": "x"}, types, noon_us + 7200_000_000) is None
+    assert recovery_window({**volume, "volume_type": "none"}, types, noon_us + 7200_000_000) is None
 
 
 def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:

@@ -142,7 +142,7 @@ class ConsoleSite:
         """Send an API request directly with a person's token, bypassing the pages."""
         sent = {"x-auth-token": person.token}
         visit = PageRequest(self.site, Request("GET", "/", "", {}), {})
-        return self.run(visit.ask(method, target, body, headers=sent))
+        return self.run(visit.call_api(method, target, body, headers=sent))
 
     def add_host(self) -> None:
         """Register a host that reports once and is too small for any server."""

@@ -14,12 +14,12 @@ TOP = "/operate/v1"
 class State(NamedTuple):
     """Display form of a device state: label, severity and advice."""
 
-    word: str
-    sign: str = ""
+    label: str
+    severity: str = ""
     advice: str = ""
 
 
-AWAY = ("silent", "failed")
+UNAVAILABLE_STATES = ("silent", "failed")
 STATES = {
     "good": State("Healthy"),
     "silent": State("Offline", "bad", "Handoff disks are used until it is online or replaced."),
@@ -39,10 +39,10 @@ async def call_api(visit: PageRequest, method: str, path: str, body: Any = None)
     Raises:
         RingstackError: The call failed. The message is the service's.
     """
-    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
 
 
-class Absent(NamedTuple):
+class Outage(NamedTuple):
     """Unavailable node, or unavailable disk of a node that is otherwise up."""
 
     name: str
@@ -51,29 +51,29 @@ class Absent(NamedTuple):
     missing: int  # Number of missing replicas.
 
 
-def absent(devices: Sequence[dict[str, Any]]) -> list[Absent]:
+def find_outages(devices: Sequence[dict[str, Any]]) -> list[Outage]:
     """Return the unavailable devices, merging those of a node that is entirely down."""
     by_node: dict[str, list[dict[str, Any]]] = {}
     for device in devices:
         by_node.setdefault(device["node"], []).append(device)
     outages = []
     for node, node_devices in by_node.items():
-        away = [device for device in node_devices if device["state"] in AWAY]
+        away = [device for device in node_devices if device["state"] in UNAVAILABLE_STATES]
         if len(by_node) > 1 and len(away) == len(node_devices):
             outages.append(
-                Absent(
+                Outage(
                     node, True, len(node_devices), sum(device["missing"] for device in node_devices)
                 )
             )
         else:
-            outages += [Absent(device["name"], False, 1, device["missing"]) for device in away]
+            outages += [Outage(device["name"], False, 1, device["missing"]) for device in away]
     return outages
 
 
 def headline(ring: dict[str, Any]) -> str:
     """Return a one-sentence summary of the ring's replication state."""
     change, missing, total = ring["change"], ring["missing"], f"{ring['partitions']:,}"
-    away = absent(ring["devices"])
+    away = find_outages(ring["devices"])
     if ring["out_of_reach"]:
         return f"{ring['out_of_reach']:,} of {total} partitions are unavailable"
     if missing:
@@ -92,7 +92,7 @@ def headline(ring: dict[str, Any]) -> str:
     return f"All {total} partitions have their {ring['copies'] or 'full set of'} replicas"
 
 
-def fill(device: dict[str, Any]) -> float:
+def usage_percent(device: dict[str, Any]) -> float:
     """Return a device's disk usage in percent, or 0 if its size is unknown."""
     size = device["disk_bytes"]
     return 100 * (1 - device["free_bytes"] / size) if size else 0.0

@@ -19,7 +19,7 @@ async def nodes(visit: PageRequest) -> Response:
     node_report, slow, guests = await asyncio.gather(
         call_api(visit, "GET", "/nodes"),
         call_api(visit, "GET", f"/requests?limit={REQUESTS}"),
-        visit.ask("GET", HYPERVISORS),
+        visit.call_api("GET", HYPERVISORS),
     )
     hosts: list[dict[str, Any]] = guests.body["hypervisors"] if guests.status == 200 else []
     return await show(

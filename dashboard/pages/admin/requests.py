@@ -16,8 +16,8 @@ from dashboard.request_context import PREFIX, PageRequest
 class Bar(NamedTuple):
     """One call in a trace. `begin` and `length` are percentages of the total time."""
 
-    what: str
-    where: str
+    operation: str
+    location: str
     begin: float
     length: float
     took_us: int | None  # None if the call timed out.
@@ -27,7 +27,7 @@ async def request(visit: PageRequest) -> Response:
     """Render the trace of a request ID, which every response and error includes."""
     name = visit.query.get("id", "").strip()
     if not name:
-        return login.led(f"{PREFIX}/nodes")
+        return login.redirect(f"{PREFIX}/nodes")
     body, ring = await asyncio.gather(
         call_api(visit, "GET", f"/requests/{quote(name, safe='')}"), call_api(visit, "GET", "/ring")
     )

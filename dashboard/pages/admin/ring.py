@@ -11,12 +11,12 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import ring_chart
-from dashboard.pages.admin.common import STATES, call_api, fill, headline
+from dashboard.pages.admin.common import STATES, call_api, headline, usage_percent
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, is_number
 
 SLICES = 256
-STEERS: dict[str, tuple[str, str, Any]] = {
+RING_ACTIONS: dict[str, tuple[str, str, Any]] = {
     "pause": ("PUT", "/ring/throttle", {"throttle": {"paused": True}}),
     "resume": ("PUT", "/ring/throttle", {"throttle": {"paused": False}}),
     "back": ("POST", "/ring/turn-back", None),
@@ -41,7 +41,7 @@ async def ring(visit: PageRequest) -> Response:
         circles_named=names,
         zones=grouped(ring_state["devices"]),
         states=STATES,
-        fill=fill,
+        fill=usage_percent,
     )
 
 
@@ -70,7 +70,7 @@ async def change(visit: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         ring=body["ring"],
         plan=planned["plan"],
-        wanted=desired_devices,
+        requested=desired_devices,
         states={device["id"]: device["state"] for device in devices},
         names={device["id"]: device["name"] for device in (*devices, *desired_devices)},
         nodes=sorted({device["node"] for device in devices}),
@@ -87,7 +87,7 @@ async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) 
         if error.code == "LogIn":
             raise
         return await change(visit, error.message)
-    return login.led(f"{PREFIX}/ring/change")
+    return login.redirect(f"{PREFIX}/ring/change")
 
 
 async def add_device(visit: PageRequest) -> Response:
@@ -103,7 +103,10 @@ async def add_device(visit: PageRequest) -> Response:
 
 async def change_device(visit: PageRequest) -> Response:
     """Stage a weight change, removal or replacement of a device."""
-    path, action = f"/ring/devices/{quote(visit.place['device'], safe='')}", visit.place["action"]
+    path, action = (
+        f"/ring/devices/{quote(visit.path_params['device'], safe='')}",
+        visit.path_params["action"],
+    )
     if action == "weigh":
         body = {"device": {"weight": _number(visit.field("weight"))}}
         return await _staged(visit, "PATCH", path, body)
@@ -122,9 +125,9 @@ def _number(text: str) -> float | str:
         return text
 
 
-async def steer(visit: PageRequest) -> Response:
+async def ring_action(visit: PageRequest) -> Response:
     """Apply or discard the staged changes, or pause, resume or revert a rebalance."""
-    action = visit.place["action"]
+    action = visit.path_params["action"]
     if action == "apply":
         try:
             await call_api(visit, "POST", "/ring/apply", {"staged": visit.form.get("staged", [])})
@@ -132,8 +135,8 @@ async def steer(visit: PageRequest) -> Response:
             if error.code == "LogIn":
                 raise
             return await change(visit, error.message)
-        return login.led(f"{PREFIX}/ring")
-    if action not in STEERS:
+        return login.redirect(f"{PREFIX}/ring")
+    if action not in RING_ACTIONS:
         raise Refused("BadAction", "Unknown action.")
-    await call_api(visit, *STEERS[action])
-    return login.led(f"{PREFIX}/ring" if action != "forget" else f"{PREFIX}/ring/change")
+    await call_api(visit, *RING_ACTIONS[action])
+    return login.redirect(f"{PREFIX}/ring" if action != "forget" else f"{PREFIX}/ring/change")

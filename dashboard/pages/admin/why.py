@@ -11,10 +11,10 @@ from dashboard.pages.admin.common import call_api
 from dashboard.render import show
 from dashboard.request_context import PageRequest
 
-SIGNS = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "bad"}
+SEVERITIES = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "bad"}
 
 
-async def why(visit: PageRequest) -> Response:
+async def explain_placement(visit: PageRequest) -> Response:
     """Explain the placement of the object or server named in the query string.
 
     `object` is BUCKET/NAME in the user's project and `server` is an ID. With neither, only the form
@@ -41,11 +41,11 @@ async def why(visit: PageRequest) -> Response:
         "why.html",
         400 if message else 200,
         message=message,
-        wanted=object_path,
-        asked=server,
+        requested=object_path,
+        server_query=server,
         bucket=bucket,
         name=name,
         object=explanation.get("object"),
         server=explanation.get("server"),
-        signs=SIGNS,
+        severities=SEVERITIES,
     )

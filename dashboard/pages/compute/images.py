@@ -23,17 +23,17 @@ TOP = "/image/v2/images"
 ROWS_MAX = 100
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
 OCTETS = {"content-type": "application/octet-stream"}
-ENDINGS = {  # Disk format by file extension. Distributions use .img for qcow2.
+FORMAT_BY_EXTENSION = {  # Disk format by file extension. Distributions use .img for qcow2.
     "img": "qcow2",
     **{name: name for name in ("qcow2", "raw", "iso", "vmdk", "vdi", "vhd", "vhdx")},
 }
-FORMATS = tuple(dict.fromkeys(ENDINGS.values()))
+FORMATS = tuple(dict.fromkeys(FORMAT_BY_EXTENSION.values()))
 STATES = {
     "active": State("Ready"),
     "queued": State("Queued", "off"),
-    "saving": State("Importing", "move", passing=True),
-    "uploading": State("Importing", "move", passing=True),
-    "importing": State("Importing", "move", passing=True),
+    "saving": State("Importing", "move", is_transient=True),
+    "uploading": State("Importing", "move", is_transient=True),
+    "importing": State("Importing", "move", is_transient=True),
     "deactivated": State("Deactivated", "off"),
 }
 COPIED = re.compile(r"Copied (\d+) of (\d+) MiB")
@@ -49,19 +49,19 @@ def state_of(image: dict[str, Any]) -> State:
     return STATES.get(image["status"]) or State(str(image["status"]).capitalize(), "bad")
 
 
-def described(url: str) -> tuple[str, str]:
+def infer_name_and_format(url: str) -> tuple[str, str]:
     """Infer an image name and disk format from a URL. The format is "" if unknown."""
     path = url.partition("://")[2].partition("?")[0].partition("#")[0].partition("/")[2]
     file = unquote(path).rstrip("/").rpartition("/")[2]
     name, _, ending = file.rpartition(".")
-    kind = ENDINGS.get(ending.lower(), "")
+    kind = FORMAT_BY_EXTENSION.get(ending.lower(), "")
     return (name if kind else file), kind
 
 
 async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     headers = PATCH if method == "PATCH" else None
     return raise_for_status(
-        SERVICE, await visit.ask(method, TOP + path, body, headers=headers)
+        SERVICE, await visit.call_api(method, TOP + path, body, headers=headers)
     ).body
 
 
@@ -93,7 +93,7 @@ async def images(visit: PageRequest) -> Response:
         rows=rows,
         more=listing["images"][-1]["id"] if "next" in listing else "",
         offered=[] if is_admin else strange,
-        passing=any(state.passing for _, state in rows),
+        is_changing=any(state.is_transient for _, state in rows),
     )
 
 
@@ -107,10 +107,10 @@ async def new_image(visit: PageRequest, message: str = "") -> Response:
 async def create_image(visit: PageRequest) -> Response:
     """Create an image and import its data from a URL, if one is given.
 
-    Otherwise the browser uploads the data next, through `take_file`.
+    Otherwise the browser uploads the data next, through `upload_file`.
     """
     url = visit.field("url").strip()
-    name, kind = described(url)
+    name, kind = infer_name_and_format(url)
     kind = visit.field("format") or kind
     image_id = ""
     try:
@@ -129,22 +129,22 @@ async def create_image(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         if image_id:
-            await visit.ask("DELETE", f"{TOP}/{image_id}")
+            await visit.call_api("DELETE", f"{TOP}/{image_id}")
         return await new_image(visit, error.message)
-    return login.led(image_url(image_id))
+    return login.redirect(image_url(image_id))
 
 
-async def take_file(visit: PageRequest) -> Response:
+async def upload_file(visit: PageRequest) -> Response:
     """Stream image data from the browser's upload script to the image service."""
-    path = f"{TOP}/{quote(visit.place['image'], safe='')}/file"
-    reply = await visit.ask("PUT", path, visit.request.body, headers=OCTETS)
+    path = f"{TOP}/{quote(visit.path_params['image'], safe='')}/file"
+    reply = await visit.call_api("PUT", path, visit.request.body, headers=OCTETS)
     message = "" if reply.status < 300 else reason_of(reply.body)
     return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], message.encode())
 
 
 async def image(visit: PageRequest, message: str = "") -> Response:
     """Render an image's import progress, or its users and members once it is ready."""
-    image_id = quote(visit.place["image"], safe="")
+    image_id = quote(visit.path_params["image"], safe="")
     image_info = await _call_api(visit, "GET", f"/{image_id}")
     state, tasks, members, users = state_of(image_info), [], [], {}
     if image_info["status"] in {"active", "deactivated"}:
@@ -159,7 +159,7 @@ async def image(visit: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         image=image_info,
         state=state,
-        told=task_message,
+        status_text=task_message,
         share=100 * int(copied[1]) / max(1, int(copied[2])) if copied else None,
         members=members,
         users=users,
@@ -182,10 +182,10 @@ async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, 
     """Return the project's servers and volumes that were created from an image."""
     holding = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
     servers, volumes = await asyncio.gather(
-        visit.ask(
+        visit.call_api(
             "GET", f"{COMPUTE}/servers?image={image_id}&limit={ROWS_MAX}", headers=COMPUTE_VERSION
         ),
-        visit.ask("GET", f"/volume/v3/{visit.session.project_id}/volumes?{holding}"),
+        visit.call_api("GET", f"/volume/v3/{visit.session.project_id}/volumes?{holding}"),
     )
     return {
         "server": raise_for_status(COMPUTE_SERVICE, servers).body["servers"],
@@ -195,7 +195,7 @@ async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, 
 
 async def act(visit: PageRequest) -> Response:
     """Share or unshare an image, change its visibility, or accept a sharing offer."""
-    action, image_id = visit.place["action"], quote(visit.place["image"], safe="")
+    action, image_id = visit.path_params["action"], quote(visit.path_params["image"], safe="")
     try:
         if action == "share":
             member = await _project(visit, visit.field("project").strip())
@@ -222,7 +222,7 @@ async def act(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await image(visit, error.message)
-    return login.led(image_url(visit.place["image"]))
+    return login.redirect(image_url(visit.path_params["image"]))
 
 
 async def _project(visit: PageRequest, name_or_id: str) -> str:
@@ -236,7 +236,7 @@ async def _project(visit: PageRequest, name_or_id: str) -> str:
         return str(matches[0]) if matches else name_or_id
     try:
         directory = Directory(visit, visit.session.token)
-        listed = await directory.ask("GET", f"/projects?{urlencode({'name': name_or_id})}")
+        listed = await directory.request("GET", f"/projects?{urlencode({'name': name_or_id})}")
         return str(listed["projects"][0]["id"])
     except (Refused, IndexError):
         text = f"Project {name_or_id} was not found among your projects. Enter its ID instead."
@@ -247,23 +247,28 @@ async def delete(visit: PageRequest) -> Response:
     """Delete images after a confirmation that lists resources created from them."""
     chosen = visit.form.get("image", [])
     if not chosen:
-        return login.led(f"{PREFIX}/images")
+        return login.redirect(f"{PREFIX}/images")
     if visit.field("sure") != "yes":
-        items, hanging = [], {}
+        items, dependents = [], {}
         for image_id in chosen:
             image_info = await _call_api(visit, "GET", f"/{quote(image_id, safe='')}")
             items.append((image_info["id"], image_info["name"] or image_info["id"]))
             users = await _users(visit, image_info["id"])
-            hanging[image_info["id"]] = [
+            dependents[image_info["id"]] = [
                 f"{kind} {resource['name'] or resource['id']} was created from it and is "
                 "not deleted"
                 for kind, resources in users.items()
                 for resource in resources
             ]
         return await show(
-            visit, "sure.html", kind="image", items=items, plural="images", hanging=hanging
+            visit,
+            "confirm-delete.html",
+            kind="image",
+            items=items,
+            plural="images",
+            dependents=dependents,
         )
     await delete_each(
         chosen, lambda selected_id: _call_api(visit, "DELETE", f"/{quote(selected_id, safe='')}")
     )
-    return login.led(f"{PREFIX}/images")
+    return login.redirect(f"{PREFIX}/images")

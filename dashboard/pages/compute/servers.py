@@ -38,20 +38,20 @@ ACTIONS: dict[str, Any] = {
 
 
 class State(NamedTuple):
-    """Display form of a state: label and icon. `passing` marks a transitional state."""
+    """Display form of a state: label and icon. `is_transient` marks a transitional state."""
 
-    word: str
-    sign: str = ""
-    passing: bool = False
+    label: str
+    severity: str = ""
+    is_transient: bool = False
 
 
 STATES = {
     "ACTIVE": State("Running"),
     "SHUTOFF": State("Stopped", "off"),
-    "BUILD": State("Starting", "move", passing=True),
+    "BUILD": State("Starting", "move", is_transient=True),
     "ERROR": State("Failed", "bad"),
-    "REBOOT": State("Rebooting", "move", passing=True),
-    "HARD_REBOOT": State("Rebooting", "move", passing=True),
+    "REBOOT": State("Rebooting", "move", is_transient=True),
+    "HARD_REBOOT": State("Rebooting", "move", is_transient=True),
 }
 
 
@@ -59,7 +59,7 @@ def state_of(server: dict[str, Any]) -> State:
     """Return a server's display state. A task state takes precedence over the status."""
     task = server.get("OS-EXT-STS:task_state")
     if task:
-        return State(str(task).replace("_", " ").capitalize(), "move", passing=True)
+        return State(str(task).replace("_", " ").capitalize(), "move", is_transient=True)
     status = str(server["status"])
     return STATES.get(status) or State(status.replace("_", " ").capitalize())
 
@@ -120,7 +120,7 @@ def leaving_of(visit: PageRequest) -> str:
 
 async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     return raise_for_status(
-        SERVICE, await visit.ask(method, TOP + path, body, headers=VERSION)
+        SERVICE, await visit.call_api(method, TOP + path, body, headers=VERSION)
     ).body
 
 
@@ -154,7 +154,7 @@ async def _is_hostless(visit: PageRequest) -> bool:
 
     If the query fails, return False so that the user can still try.
     """
-    reply = await visit.ask("GET", f"{TOP}/os-availability-zone", headers=VERSION)
+    reply = await visit.call_api("GET", f"{TOP}/os-availability-zone", headers=VERSION)
     return reply.status == 200 and not any(
         zone["zoneState"]["available"] for zone in reply.body["availabilityZoneInfo"]
     )
@@ -172,9 +172,9 @@ async def servers(visit: PageRequest) -> Response:
         for server_info in listing["servers"]
     ]
     more = rows[-1][0]["id"] if "servers_links" in listing else ""
-    passing = any(state.passing for _, state, _ in rows)
+    is_changing = any(state.is_transient for _, state, _ in rows)
     return await show(
-        visit, "servers.html", rows=rows, more=more, passing=passing, hostless=hostless
+        visit, "servers.html", rows=rows, more=more, is_changing=is_changing, hostless=hostless
     )
 
 
@@ -187,10 +187,12 @@ async def new_server(visit: PageRequest, message: str = "") -> Response:
     flavors, keys, networks, images = await asyncio.gather(
         _call_api(visit, "GET", "/flavors/detail"),
         _call_api(visit, "GET", "/os-keypairs"),
-        visit.ask("GET", "/network/v2.0/networks"),
+        visit.call_api("GET", "/network/v2.0/networks"),
         _images(visit),
     )
-    usable_networks = usable(visit, raise_for_status(NETWORK, networks).body["networks"])
+    usable_networks = list_usable_networks(
+        visit, raise_for_status(NETWORK, networks).body["networks"]
+    )
     return await show(
         visit,
         "new-server.html",
@@ -208,7 +210,9 @@ async def new_server(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-def usable(visit: PageRequest, networks: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def list_usable_networks(
+    visit: PageRequest, networks: list[dict[str, Any]]
+) -> list[dict[str, Any]]:
     """Return the project's own, shared and external networks.
 
     The API returns all projects' networks to administrators, and their names can be misleading.
@@ -228,7 +232,9 @@ async def _images(visit: PageRequest) -> list[dict[str, Any]]:
     """
 
     async def listed(query: str) -> list[dict[str, Any]]:
-        reply = await visit.ask("GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}")
+        reply = await visit.call_api(
+            "GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}"
+        )
         return list(raise_for_status(IMAGE, reply).body["images"])
 
     active_images = await listed("sort=name:asc")
@@ -282,22 +288,23 @@ async def create_server(visit: PageRequest) -> Response:
         return await new_server(visit, error.message)
     server_id = created["server"]["id"]
     if visit.field("outside"):
-        await _open_to_outside(visit, server_id, visit.field("outside"))
+        await _associate_floating_ip(visit, server_id, visit.field("outside"))
     if private_key:
-        visit.place = {"server": server_id}
+        visit.path_params = {"server": server_id}
         return await server(visit, private_key)
-    return login.led(server_url(server_id))
+    return login.redirect(server_url(server_id))
 
 
-async def _open_to_outside(visit: PageRequest, server_id: str, network_id: str) -> None:
+async def _associate_floating_ip(visit: PageRequest, server_id: str, network_id: str) -> None:
     """Associate a new floating IP with a server's first port."""
     floating_ip = {"floating_network_id": network_id, "port_id": await first_port(visit, server_id)}
     raise_for_status(
-        NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip})
+        NETWORK,
+        await visit.call_api("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip}),
     )
 
 
-async def _last_words(visit: PageRequest, server_id: str) -> str:
+async def _console_log_tail(visit: PageRequest, server_id: str) -> str:
     """Return the end of a server's console log, or the error message on failure."""
     body = {"os-getConsoleOutput": {"length": LINES}}
     try:
@@ -309,17 +316,17 @@ async def _last_words(visit: PageRequest, server_id: str) -> str:
 
 async def server(visit: PageRequest, private_key: str = "") -> Response:
     """Render a server's page. The console log appears only if ACTIVE or SHUTOFF."""
-    server_id = quote(visit.place["server"], safe="")
+    server_id = quote(visit.path_params["server"], safe="")
     server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
     log = (
-        await _last_words(visit, server_id)
+        await _console_log_tail(visit, server_id)
         if server_info["status"] in {"ACTIVE", "SHUTOFF"}
         else ""
     )
     path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
     volumes: list[dict[str, Any]] = []
     if visit.session.offers("volumes"):
-        volumes = raise_for_status(VOLUMES, await visit.ask("GET", path)).body["volumes"]
+        volumes = raise_for_status(VOLUMES, await visit.call_api("GET", path)).body["volumes"]
     ports = [
         address
         for network_addresses in server_info["addresses"].values()
@@ -328,7 +335,7 @@ async def server(visit: PageRequest, private_key: str = "") -> Response:
     is_open = any(address["OS-EXT-IPS:type"] == "floating" for address in ports)
     outside: list[dict[str, Any]] = []
     if ports and not is_open and visit.session.offers("networks"):
-        reply = await visit.ask("GET", "/network/v2.0/networks?router:external=true")
+        reply = await visit.call_api("GET", "/network/v2.0/networks?router:external=true")
         outside = raise_for_status(NETWORK, reply).body["networks"]
     return await show(
         visit,
@@ -337,7 +344,7 @@ async def server(visit: PageRequest, private_key: str = "") -> Response:
         state=state_of(server_info),
         addresses=addresses_of(server_info),
         outside=outside,
-        door=addresses_of(server_info)[0][0] if is_open else "",
+        ssh_address=addresses_of(server_info)[0][0] if is_open else "",
         disks=disks_of(server_info, volumes, leaving_of(visit)),
         free=[volume for volume in volumes if volume["status"] == "available"],
         log=log,
@@ -348,15 +355,15 @@ async def server(visit: PageRequest, private_key: str = "") -> Response:
 
 async def act(visit: PageRequest) -> Response:
     """Start, stop, reboot or snapshot a server, or attach a volume or floating IP."""
-    server_id, action = visit.place["server"], visit.place["action"]
+    server_id, action = visit.path_params["server"], visit.path_params["action"]
     if action == "image":
         image_request = {"createImage": {"name": visit.field("name")}}
         created = await _call_api(
             visit, "POST", f"/servers/{quote(server_id, safe='')}/action", image_request
         )
-        return login.led(f"{PREFIX}/image/{created['image_id']}")
+        return login.redirect(f"{PREFIX}/image/{created['image_id']}")
     if action == "open":
-        await _open_to_outside(visit, server_id, visit.field("network"))
+        await _associate_floating_ip(visit, server_id, visit.field("network"))
     elif action == "attach":
         path = f"/servers/{quote(server_id, safe='')}/os-volume_attachments"
         body = {"volumeAttachment": {"volumeId": visit.field("volume")}}
@@ -367,28 +374,28 @@ async def act(visit: PageRequest) -> Response:
         )
     else:
         raise Refused("BadAction", "Unknown action.")
-    return login.led(server_url(server_id))
+    return login.redirect(server_url(server_id))
 
 
 async def _console_url(visit: PageRequest, protocol: str, kind: str) -> str:
     body = {"remote_console": {"protocol": protocol, "type": kind}}
-    path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
+    path = f"/servers/{quote(visit.path_params['server'], safe='')}/remote-consoles"
     return str((await _call_api(visit, "POST", path, body))["remote_console"]["url"])
 
 
-async def screen(visit: PageRequest) -> Response:
+async def vnc_console(visit: PageRequest) -> Response:
     """Redirect to the server's VNC console."""
-    return login.led(await _console_url(visit, "vnc", "novnc"))
+    return login.redirect(await _console_url(visit, "vnc", "novnc"))
 
 
 async def serial(visit: PageRequest) -> Response:
     """Render a serial console that starts with the end of the console log."""
-    server_id = quote(visit.place["server"], safe="")
+    server_id = quote(visit.path_params["server"], safe="")
     server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
     line = log = ""
     if server_info["status"] == "ACTIVE":
         line, log = await asyncio.gather(
-            _console_url(visit, "serial", "serial"), _last_words(visit, server_id)
+            _console_url(visit, "serial", "serial"), _console_log_tail(visit, server_id)
         )
     page_context = {
         "server": server_info,
@@ -402,16 +409,18 @@ async def delete(visit: PageRequest) -> Response:
     """Delete the selected servers after a confirmation that names them."""
     chosen = visit.form.get("server", [])
     if not chosen:
-        return login.led(f"{PREFIX}/servers")
+        return login.redirect(f"{PREFIX}/servers")
     if visit.field("sure") != "yes":
         bodies = [
             await _call_api(visit, "GET", f"/servers/{quote(server_id, safe='')}")
             for server_id in chosen
         ]
         items = [(body["server"]["id"], body["server"]["name"]) for body in bodies]
-        return await show(visit, "sure.html", kind="server", items=items, plural="servers")
+        return await show(
+            visit, "confirm-delete.html", kind="server", items=items, plural="servers"
+        )
     await delete_each(
         chosen,
         lambda server_id: _call_api(visit, "DELETE", f"/servers/{quote(server_id, safe='')}"),
     )
-    return login.led(f"{PREFIX}/servers")
+    return login.redirect(f"{PREFIX}/servers")

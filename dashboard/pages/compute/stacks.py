@@ -27,13 +27,13 @@ resources:
 outputs:
   disk: {value: {get_resource: disk}}
 """
-HOWS = ("replaced", "updated", "added", "deleted", "unchanged")
+CHANGE_TYPES = ("replaced", "updated", "added", "deleted", "unchanged")
 
 
 async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Orchestration API and return the body, or raise RingstackError."""
     target = f"/orchestration/v1/{visit.session.project_id}{path}"
-    return raise_for_status(SERVICE, await visit.ask(method, target, body)).body
+    return raise_for_status(SERVICE, await visit.call_api(method, target, body)).body
 
 
 def _path(name: str) -> str:
@@ -66,7 +66,7 @@ async def stacks(visit: PageRequest) -> Response:
         "stacks.html",
         rows=rows,
         more=rows[-1]["id"] if len(rows) == ROWS_MAX else "",
-        passing=any(stack_info["stack_status"].endswith("IN_PROGRESS") for stack_info in rows),
+        is_changing=any(stack_info["stack_status"].endswith("IN_PROGRESS") for stack_info in rows),
     )
 
 
@@ -75,7 +75,7 @@ async def new_stack(visit: PageRequest, message: str = "") -> Response:
     form_values = {name: visit.field(name) for name in ("name", "template", "parameters")}
     form_values["template"] = form_values["template"] or EXAMPLE
     return await show(
-        visit, "new-stack.html", 400 if message else 200, given=form_values, message=message
+        visit, "new-stack.html", 400 if message else 200, submitted=form_values, message=message
     )
 
 
@@ -93,12 +93,12 @@ async def create_stack(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await new_stack(visit, error.message)
-    return login.led(f"{PREFIX}/stack/{created['stack']['id']}")
+    return login.redirect(f"{PREFIX}/stack/{created['stack']['id']}")
 
 
 async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> Response:
     """Render a stack's outputs, resources and recent events."""
-    path = _path(visit.place["stack"])
+    path = _path(visit.path_params["stack"])
     body, resources, events = await asyncio.gather(
         call_api(visit, "GET", path),
         call_api(visit, "GET", f"{path}/resources"),
@@ -112,21 +112,21 @@ async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> R
         400 if message else 200,
         one=stack_info,
         resources=resources["resources"],
-        drawn=stack_graph.drawing(resources["resources"]),
+        drawn=stack_graph.layout(resources["resources"]),
         events=events["events"],
-        passing=stack_info["stack_status"].endswith("IN_PROGRESS")
+        is_changing=stack_info["stack_status"].endswith("IN_PROGRESS")
         and changes is None
         and not message,
-        given=form_values,
+        submitted=form_values,
         changes=changes,
-        hows=HOWS,
+        change_types=CHANGE_TYPES,
         message=message,
     )
 
 
 async def act(visit: PageRequest) -> Response:
     """Preview, start or cancel a stack update."""
-    action, path = visit.place["action"], _path(visit.place["stack"])
+    action, path = visit.path_params["action"], _path(visit.path_params["stack"])
     body: dict[str, Any] = {}
     if visit.field("template"):
         body["template"] = visit.field("template")
@@ -145,7 +145,7 @@ async def act(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await stack(visit, error.message)
-    return login.led(f"{PREFIX}/stack/{quote(visit.place['stack'], safe='')}")
+    return login.redirect(f"{PREFIX}/stack/{quote(visit.path_params['stack'], safe='')}")
 
 
 async def delete(visit: PageRequest) -> Response:
@@ -156,6 +156,6 @@ async def delete(visit: PageRequest) -> Response:
             (await call_api(visit, "GET", _path(stack_id)))["stack"] for stack_id in chosen
         ]
         items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
-        return await show(visit, "sure.html", kind="stack", items=items, plural="stacks")
+        return await show(visit, "confirm-delete.html", kind="stack", items=items, plural="stacks")
     await delete_each(chosen, lambda stack_id: call_api(visit, "DELETE", _path(stack_id)))
-    return login.led(f"{PREFIX}/stacks")
+    return login.redirect(f"{PREFIX}/stacks")

@@ -31,7 +31,7 @@ async def change_password(visit: PageRequest) -> Response:
         return await account(visit, error.message)
     new_session = await login.log_in_again(visit, session, password)
     if new_session is None:  # The account requires a second factor.
-        return login.led(f"{PREFIX}/login", login.set_cookie_header(visit.request, ""))
-    return login.led(
+        return login.redirect(f"{PREFIX}/login", login.set_cookie_header(visit.request, ""))
+    return login.redirect(
         f"{PREFIX}/account?changed=1", login.set_cookie_header(visit.request, new_session.token)
     )

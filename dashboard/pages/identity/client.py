@@ -20,10 +20,10 @@ class Directory(NamedTuple):
     visit: PageRequest
     token: str
 
-    async def ask(self, method: str, path: str, body: Any = None) -> Any:
+    async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Call a path below `/v3` and return the body, or raise RingstackError."""
         headers = {"x-auth-token": self.token}
-        reply = await self.visit.ask(method, f"/identity/v3{path}", body, headers=headers)
+        reply = await self.visit.call_api(method, f"/identity/v3{path}", body, headers=headers)
         return raise_for_status(SERVICE, reply).body
 
 
@@ -38,7 +38,7 @@ async def directory_of(visit: PageRequest) -> Directory:
         return Directory(visit, session.token)
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"domain": {"id": session.domain_id}}
-    reply = await visit.ask("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
+    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
     token = reply.headers["x-subject-token"] if reply.status == 201 else session.token
     return Directory(visit, token)
 

@@ -14,7 +14,7 @@ from dashboard.render import confirm, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The identity service"
-LIVES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
+LIFETIMES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
 
 
 def _top(visit: PageRequest) -> str:
@@ -33,7 +33,7 @@ def _after(visit: PageRequest, days: int) -> str:
 
 async def _list_access_keys(visit: PageRequest) -> list[str]:
     """Return the user's access keys for the current project."""
-    listed = raise_for_status(SERVICE, await visit.ask("GET", _top(visit))).body["credentials"]
+    listed = raise_for_status(SERVICE, await visit.call_api("GET", _top(visit))).body["credentials"]
     return [
         credential["access"]
         for credential in listed
@@ -52,7 +52,7 @@ async def keys(
     The secret of a newly created one is shown only once.
     """
     rows, reply = await asyncio.gather(
-        _list_access_keys(visit), visit.ask("GET", _credentials(visit))
+        _list_access_keys(visit), visit.call_api("GET", _credentials(visit))
     )
     credentials, own_id = raise_for_status(SERVICE, reply).body, visit.session.project_id
     project_credentials = [
@@ -64,10 +64,10 @@ async def keys(
         400 if message else 200,
         rows=sorted(rows),
         credentials=sorted(project_credentials, key=lambda entry: str(entry["name"])),
-        made=new_key,
+        new_secret=new_key,
         credential=credential,
-        lives=list(LIVES_DAYS),
-        soonest=_after(visit, min(filter(None, LIVES_DAYS.values()))),
+        lifetimes=list(LIFETIMES_DAYS),
+        soonest=_after(visit, min(filter(None, LIFETIMES_DAYS.values()))),
         message=message,
         name=visit.field("name") if message else "",
         site=visit.object_site,
@@ -77,7 +77,7 @@ async def keys(
 
 async def create_key(visit: PageRequest) -> Response:
     """Create an S3 access key and show its secret."""
-    reply = await visit.ask("POST", _top(visit), {"tenant_id": visit.session.project_id})
+    reply = await visit.call_api("POST", _top(visit), {"tenant_id": visit.session.project_id})
     return await keys(visit, raise_for_status(SERVICE, reply).body["credential"])
 
 
@@ -87,8 +87,8 @@ async def delete_key(visit: PageRequest) -> Response:
     if names and visit.field("sure") != "yes":
         return await _confirm_delete(visit, names)
     for name in names:
-        raise_for_status(SERVICE, await visit.ask("DELETE", f"{_top(visit)}/{name}"))
-    return login.led(f"{PREFIX}/keys")
+        raise_for_status(SERVICE, await visit.call_api("DELETE", f"{_top(visit)}/{name}"))
+    return login.redirect(f"{PREFIX}/keys")
 
 
 async def _confirm_delete(visit: PageRequest, names: list[str]) -> Response:
@@ -103,7 +103,7 @@ async def _confirm_delete(visit: PageRequest, names: list[str]) -> Response:
 
 async def create_credential(visit: PageRequest) -> Response:
     """Create an application credential with the selected roles and optional expiry."""
-    days = LIVES_DAYS.get(visit.field("life"), 0)
+    days = LIFETIMES_DAYS.get(visit.field("life"), 0)
     credential_spec: dict[str, Any] = {
         "name": visit.field("name"),
         "roles": [{"name": role_name} for role_name in visit.form.get("role", [])],
@@ -113,7 +113,7 @@ async def create_credential(visit: PageRequest) -> Response:
             raise Refused("NoRole", "Select at least one role.")
         if days:
             credential_spec["expires_at"] = f"{_after(visit, days)}Z"
-        reply = await visit.ask(
+        reply = await visit.call_api(
             "POST", _credentials(visit), {"application_credential": credential_spec}
         )
         created = raise_for_status(SERVICE, reply).body["application_credential"]
@@ -129,7 +129,7 @@ async def delete_credential(visit: PageRequest) -> Response:
 
     async def end(credential_id: str) -> None:
         path = f"{_credentials(visit)}/{quote(credential_id, safe='')}"
-        raise_for_status(SERVICE, await visit.ask("DELETE", path))
+        raise_for_status(SERVICE, await visit.call_api("DELETE", path))
 
     await delete_each(visit.form.get("credential", []), end)
-    return login.led(f"{PREFIX}/keys")
+    return login.redirect(f"{PREFIX}/keys")

@@ -34,9 +34,9 @@ class Grant(NamedTuple):
     """Role assignment. `path` is the Identity API path used to revoke it."""
 
     kind: str  # Either "user" or "group".
-    holder: dict[str, Any]
+    assignee: dict[str, Any]
     role: str
-    place: str  # Project or domain name, or "" for system scope.
+    scope: str  # Project or domain name, or "" for system scope.
     path: str
 
 
@@ -51,7 +51,7 @@ def grants_of(assignments: list[dict[str, Any]]) -> list[Grant]:
         role = assignment["role"].get("name", assignment["role"]["id"])
         grants.append(Grant(kind, {"name": "", **assignment[kind]}, role, scope_name, path))
     return sorted(
-        grants, key=lambda grant: (grant.holder["name"], grant.kind, grant.place, grant.role)
+        grants, key=lambda grant: (grant.assignee["name"], grant.kind, grant.scope, grant.role)
     )
 
 
@@ -64,8 +64,8 @@ def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
     }
 
 
-async def people(
-    visit: PageRequest, message: str = "", made: dict[str, str] | None = None
+async def project_members(
+    visit: PageRequest, message: str = "", new_secret: dict[str, str] | None = None
 ) -> Response:
     """Render the members of the project in the path, or of the current project.
 
@@ -74,15 +74,15 @@ async def people(
     session = visit.session
     directory = await directory_of(visit)
     project = {"id": session.project_id, "name": session.project_name}
-    if visit.place.get("project", session.project_id) != session.project_id:
-        name = quote(visit.place["project"], safe="")
-        project = (await directory.ask("GET", f"/projects/{name}"))["project"]
+    if visit.path_params.get("project", session.project_id) != session.project_id:
+        name = quote(visit.path_params["project"], safe="")
+        project = (await directory.request("GET", f"/projects/{name}"))["project"]
     query = urlencode({"scope.project.id": project["id"], "include_names": "true"})
     grants, roles, open_to_all = [], {}, True
     try:
-        listed = await directory.ask("GET", f"/role_assignments?{query}")
+        listed = await directory.request("GET", f"/role_assignments?{query}")
         grants = grants_of(listed["role_assignments"])
-        roles = roles_of((await directory.ask("GET", "/roles"))["roles"])
+        roles = roles_of((await directory.request("GET", "/roles"))["roles"])
     except Refused as error:
         if not is_forbidden(error):
             raise
@@ -91,21 +91,21 @@ async def people(
     start = int(offset_param) if offset_param.isdecimal() and len(offset_param) < 10 else 0
     return await show(
         visit,
-        "people.html",
+        "project-members.html",
         400 if message else 200,
         project=project,
         rows=grants[start : start + ROWS_MAX],
         more=start + ROWS_MAX if len(grants) > start + ROWS_MAX else 0,
-        count=len({grant.holder["id"] for grant in grants if grant.kind == "user"}),
+        count=len({grant.assignee["id"] for grant in grants if grant.kind == "user"}),
         roles=roles,
         open_to_all=open_to_all,
         message=message,
-        made=made,
+        new_secret=new_secret,
         form={name: visit.field(name) for name in ("name", "role", "kind")},
     )
 
 
-def people_url(visit: PageRequest, project_id: str) -> str:
+def members_url(visit: PageRequest, project_id: str) -> str:
     """Return the URL of a project's members page."""
     is_current = project_id == visit.session.project_id
     return f"{PREFIX}/people" if is_current else f"{PREFIX}/project/{quote(project_id, safe='')}"
@@ -117,10 +117,12 @@ async def add(visit: PageRequest) -> Response:
     An unknown user is created, and the password is shown once.
     """
     directory = await directory_of(visit)
-    project_id = visit.place.get("project", visit.session.project_id)
+    project_id = visit.path_params.get("project", visit.session.project_id)
     new_login = None
     try:
-        project = (await directory.ask("GET", f"/projects/{quote(project_id, safe='')}"))["project"]
+        project = (await directory.request("GET", f"/projects/{quote(project_id, safe='')}"))[
+            "project"
+        ]
         role = await _find_id(directory, "role", visit.field("role"))
         if visit.field("kind") == "group":
             if visit.field("password"):
@@ -128,18 +130,18 @@ async def add(visit: PageRequest) -> Response:
             holder = await _find_id(directory, "group", visit.field("name"), project["domain_id"])
             await _grant(directory, project_id, "group", holder, role)
         else:
-            new_login = await _add_person(directory, project, role)
+            new_login = await _add_user(directory, project, role)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await people(visit, error.message)
+        return await project_members(visit, error.message)
     if new_login is None:
-        return login.led(people_url(visit, project_id))
+        return login.redirect(members_url(visit, project_id))
     visit.form.clear()  # Clear the form for the next member.
-    return await people(visit, made=new_login)
+    return await project_members(visit, new_secret=new_login)
 
 
-async def _add_person(
+async def _add_user(
     directory: Directory, project: dict[str, Any], role: str
 ) -> dict[str, str] | None:
     """Grant a role to a user, creating the user if necessary.
@@ -159,11 +161,11 @@ async def _add_person(
             "password": password,
             "default_project_id": project["id"],
         }
-        user = (await directory.ask("POST", "/users", {"user": user_spec}))["user"]
+        user = (await directory.request("POST", "/users", {"user": user_spec}))["user"]
         try:
             await _grant(directory, project["id"], "user", user["id"], role)
         except RingstackError:
-            await directory.ask("DELETE", f"/users/{user['id']}")
+            await directory.request("DELETE", f"/users/{user['id']}")
             raise
         return proof_of(visit, user, password)
     if visit.field("password"):
@@ -176,14 +178,14 @@ async def _add_person(
 async def _find_id(directory: Directory, kind: str, name: str, domain_id: str = "") -> str:
     """Return the ID of a user, group or role by name, or raise NotFound."""
     filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
-    matches = (await directory.ask("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
+    matches = (await directory.request("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
     if not matches:
         raise NotFound("NotThere", f"There is no {kind} named {name}.")
     return str(matches[0]["id"])
 
 
 async def _grant(directory: Directory, project_id: str, kind: str, holder: str, role: str) -> None:
-    await directory.ask("PUT", f"/projects/{project_id}/{kind}s/{holder}/roles/{role}")
+    await directory.request("PUT", f"/projects/{project_id}/{kind}s/{holder}/roles/{role}")
 
 
 async def revoke_roles(visit: PageRequest) -> Response:
@@ -192,5 +194,5 @@ async def revoke_roles(visit: PageRequest) -> Response:
     if not all(GRANT.fullmatch(grant_path) for grant_path in chosen):
         raise Refused("BadGrant", "Only project and domain roles can be removed here.")
     directory = await directory_of(visit)
-    await delete_each(chosen, lambda grant_path: directory.ask("DELETE", f"/{grant_path}"))
-    return login.led(login.safe_redirect_target(visit.field("back")))
+    await delete_each(chosen, lambda grant_path: directory.request("DELETE", f"/{grant_path}"))
+    return login.redirect(login.safe_redirect_target(visit.field("back")))

@@ -11,7 +11,7 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.identity.client import SERVICE, directory_of, is_forbidden
-from dashboard.pages.identity.project_members import ROWS_MAX, people_url
+from dashboard.pages.identity.project_members import ROWS_MAX, members_url
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
@@ -69,7 +69,7 @@ class Limit(NamedTuple):
         return min(1.0, self.used / self.limit) if self.limit else 1.0
 
     @property
-    def sign(self) -> str:
+    def severity(self) -> str:
         """Colour class of the usage bar, which is set only when full or nearly full."""
         return (
             "bad"
@@ -79,7 +79,7 @@ class Limit(NamedTuple):
             else ""
         )
 
-    def shown(self, count: int) -> str:
+    def format_count(self, count: int) -> str:
         """Format a count in display units."""
         return (
             f"{round(count / self.resource.scale, 2):,g}"
@@ -95,8 +95,8 @@ class Limit(NamedTuple):
 
 def heading(limits: Sequence[Limit]) -> str:
     """Return a headline naming the quotas that are exhausted or nearly exhausted."""
-    full = [limit.resource.label for limit in limits if limit.sign == "bad"]
-    near = [limit.resource.label for limit in limits if limit.sign == "warn"]
+    full = [limit.resource.label for limit in limits if limit.severity == "bad"]
+    near = [limit.resource.label for limit in limits if limit.severity == "warn"]
     if full:
         return f"Quota reached: {', '.join(full)}"
     return f"Quota nearly reached: {', '.join(near)}" if near else "All resources are within quota"
@@ -144,7 +144,7 @@ async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Lim
         else:
             path, _, name = _paths(project_id, visit.session.project_id)[service]
             quotas = raise_for_status(
-                f"The {service.lower()} service", await visit.ask("GET", path)
+                f"The {service.lower()} service", await visit.call_api("GET", path)
             ).body[name]
     except RingstackError as error:
         if error.code == "LogIn":
@@ -168,7 +168,7 @@ async def _set(
         await visit.objects("POST", headers=headers, account=f"AUTH_{project_id}")
         return
     _, path, name = _paths(project_id, visit.session.project_id)[service]
-    reply = await visit.ask("PUT", path, {name: new_limits})
+    reply = await visit.call_api("PUT", path, {name: new_limits})
     raise_for_status(f"The {service.lower()} service", reply)
 
 
@@ -181,12 +181,12 @@ async def limits(visit: PageRequest, message: str = "") -> Response:
     Administrators can edit the quotas on this page.
     """
     session = visit.session
-    project_id = visit.place.get("project", session.project_id)
+    project_id = visit.path_params.get("project", session.project_id)
     is_own = project_id == session.project_id
     project = {"id": project_id, "name": session.project_name}
     page_context: dict[str, Any] = {}
     if not is_own:
-        reply = await visit.ask("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
+        reply = await visit.call_api("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
         project = raise_for_status(SERVICE, reply).body["project"]
         # Omit the project switcher, as a page may make at most six API calls.
         page_context = {"projects": []}
@@ -211,7 +211,7 @@ async def limits(visit: PageRequest, message: str = "") -> Response:
             ]
         ),
         message=message,
-        people=people_url(visit, project["id"]),
+        people=members_url(visit, project["id"]),
         place=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
         **page_context,
     )
@@ -219,7 +219,7 @@ async def limits(visit: PageRequest, message: str = "") -> Response:
 
 async def change_limits(visit: PageRequest) -> Response:
     """Update the quotas whose fields changed. An empty field means unlimited."""
-    project_id = visit.place["project"]
+    project_id = visit.path_params["project"]
     try:
         for service, resources in RESOURCES.items():
             if not any(f"{service}.{resource.name}" in visit.form for resource in resources):
@@ -238,7 +238,7 @@ async def change_limits(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await limits(visit, error.message)
-    return login.led(f"{PREFIX}/project/{quote(project_id, safe='')}/limits")
+    return login.redirect(f"{PREFIX}/project/{quote(project_id, safe='')}/limits")
 
 
 def _count(text: str, resource: Resource) -> int:
@@ -258,11 +258,11 @@ async def projects(visit: PageRequest, message: str = "") -> Response:
     params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
     query = urlencode({name: value for name, value in params.items() if value})
     try:
-        listed, may_make = await directory.ask("GET", f"/projects?{query}"), True
+        listed, can_create = await directory.request("GET", f"/projects?{query}"), True
     except Refused as error:
         if not is_forbidden(error):
             raise
-        listed, may_make = await directory.ask("GET", "/auth/projects"), False
+        listed, can_create = await directory.request("GET", "/auth/projects"), False
     rows = listed["projects"]
     return await show(
         visit,
@@ -270,7 +270,7 @@ async def projects(visit: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         rows=sorted(rows, key=lambda project: str(project["name"]).casefold()),
         more=rows[-1]["id"] if listed["links"]["next"] else "",
-        may_make=may_make,
+        can_create=can_create,
         message=message,
         name=visit.field("name"),
     )
@@ -281,11 +281,11 @@ async def create_project(visit: PageRequest) -> Response:
     project_spec = {"name": visit.field("name"), "description": visit.field("description")}
     project_spec["domain_id"] = visit.session.domain_id
     try:
-        created = await (await directory_of(visit)).ask(
+        created = await (await directory_of(visit)).request(
             "POST", "/projects", {"project": project_spec}
         )
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await projects(visit, error.message)
-    return login.led(people_url(visit, created["project"]["id"]))
+    return login.redirect(members_url(visit, created["project"]["id"]))

@@ -36,7 +36,7 @@ async def providers(visit: PageRequest, message: str = "") -> Response:
     directory = await directory_of(visit)
     try:
         listing, mappings = await asyncio.gather(
-            *(directory.ask("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
+            *(directory.request("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
         )
     except Refused as error:
         if not is_forbidden(error):
@@ -88,14 +88,14 @@ async def create_provider(visit: PageRequest) -> Response:
     created_paths: list[str] = []
     try:
         for path, body in bodies_by_path.items():
-            await directory.ask("PUT", path, body)
+            await directory.request("PUT", path, body)
             created_paths.append(path)
     except Refused as error:
-        await delete_each(created_paths[::-1], lambda path: directory.ask("DELETE", path))
+        await delete_each(created_paths[::-1], lambda path: directory.request("DELETE", path))
         if error.code == "LogIn":
             raise
         return await providers(visit, error.message)
-    return login.led(page_of("provider", name))
+    return login.redirect(page_of("provider", name))
 
 
 def page_of(kind: str, name: str) -> str:
@@ -105,11 +105,11 @@ def page_of(kind: str, name: str) -> str:
 
 async def provider(visit: PageRequest, message: str = "") -> Response:
     """Render a provider's status, protocols and required server-side configuration."""
-    directory, name = await directory_of(visit), visit.place["provider"]
+    directory, name = await directory_of(visit), visit.path_params["provider"]
     provider_path = path_of("provider", name)
     body, protocols, mappings = await asyncio.gather(
         *(
-            directory.ask("GET", path)
+            directory.request("GET", path)
             for path in (provider_path, f"{provider_path}/protocols", f"{TOP}/mappings")
         )
     )
@@ -127,8 +127,8 @@ async def provider(visit: PageRequest, message: str = "") -> Response:
 
 async def change_provider(visit: PageRequest) -> Response:
     """Enable or disable a provider, or add, change or remove one of its protocols."""
-    directory, name = await directory_of(visit), visit.place["provider"]
-    provider_path, action = path_of("provider", name), visit.place["action"]
+    directory, name = await directory_of(visit), visit.path_params["provider"]
+    provider_path, action = path_of("provider", name), visit.path_params["action"]
     protocol = f"{provider_path}/protocols/{quote(visit.field('protocol').strip(), safe='')}"
     mapping = {"protocol": {"mapping_id": visit.field("mapping")}}
     calls_by_action: dict[str, tuple[str, str, Any]] = {
@@ -145,8 +145,8 @@ async def change_provider(visit: PageRequest) -> Response:
 
 async def mapping(visit: PageRequest, message: str = "") -> Response:
     """Render the editor for a mapping's rules."""
-    directory, name = await directory_of(visit), visit.place["mapping"]
-    mapping_info = (await directory.ask("GET", path_of("mapping", name)))["mapping"]
+    directory, name = await directory_of(visit), visit.path_params["mapping"]
+    mapping_info = (await directory.request("GET", path_of("mapping", name)))["mapping"]
     rules = msgspec.json.format(msgspec.json.encode(mapping_info["rules"]), indent=2).decode()
     return await show(
         visit,
@@ -165,7 +165,7 @@ async def change_mapping(visit: PageRequest) -> Response:
         rules = msgspec.json.decode(visit.field("rules"))
     except msgspec.MsgspecError as error:
         return await mapping(visit, f"Invalid JSON: {error}")
-    path = path_of("mapping", visit.place["mapping"])
+    path = path_of("mapping", visit.path_params["mapping"])
     body = {"mapping": {"rules": rules}}
     return await _changed(visit, await directory_of(visit), "mapping", "PATCH", path, body)
 
@@ -175,12 +175,12 @@ async def create_mapping(visit: PageRequest) -> Response:
     name = visit.field("name").strip()
     body = {"mapping": {"rules": rules_of("sub", [], visit.session.domain_id)[:1]}}
     try:
-        await (await directory_of(visit)).ask("PUT", path_of("mapping", name), body)
+        await (await directory_of(visit)).request("PUT", path_of("mapping", name), body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await providers(visit, error.message)
-    return login.led(page_of("mapping", name))
+    return login.redirect(page_of("mapping", name))
 
 
 async def _changed(
@@ -188,12 +188,12 @@ async def _changed(
 ) -> Response:
     """Make an API call and return to the page, showing the error if it is rejected."""
     try:
-        await directory.ask(method, path, body)
+        await directory.request(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await (provider if kind == "provider" else mapping)(visit, error.message)
-    return login.led(page_of(kind, visit.place[kind]))
+    return login.redirect(page_of(kind, visit.path_params[kind]))
 
 
 async def delete(visit: PageRequest) -> Response:
@@ -204,7 +204,7 @@ async def delete(visit: PageRequest) -> Response:
     chosen = visit.form.get(kind, [])
     if chosen and visit.field("sure") != "yes":
         items = [(name, name) for name in chosen]
-        return await show(visit, "sure.html", kind=kind, items=items, plural="providers")
+        return await show(visit, "confirm-delete.html", kind=kind, items=items, plural="providers")
     directory = await directory_of(visit)
-    await delete_each(chosen, lambda name: directory.ask("DELETE", path_of(kind, name)))
-    return login.led(f"{PREFIX}/providers")
+    await delete_each(chosen, lambda name: directory.request("DELETE", path_of(kind, name)))
+    return login.redirect(f"{PREFIX}/providers")

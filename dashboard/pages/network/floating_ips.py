@@ -43,16 +43,16 @@ async def addresses(visit: PageRequest, message: str = "") -> Response:
 async def create_address(visit: PageRequest) -> Response:
     """Allocate a floating IP, optionally associating it with a server."""
     floating_ip: dict[str, Any] = {"floating_network_id": visit.field("network")}
-    return await _or_say(visit, "POST", "/floatingips", floating_ip)
+    return await _call_or_show_error(visit, "POST", "/floatingips", floating_ip)
 
 
-async def move(visit: PageRequest) -> Response:
+async def associate(visit: PageRequest) -> Response:
     """Associate a floating IP with a server, or disassociate it."""
-    name = quote(visit.place["address"], safe="")
-    return await _or_say(visit, "PUT", f"/floatingips/{name}", {"port_id": None})
+    name = quote(visit.path_params["address"], safe="")
+    return await _call_or_show_error(visit, "PUT", f"/floatingips/{name}", {"port_id": None})
 
 
-async def _or_say(
+async def _call_or_show_error(
     visit: PageRequest, method: str, path: str, floating_ip: dict[str, Any]
 ) -> Response:
     try:
@@ -63,7 +63,7 @@ async def _or_say(
         if error.code == "LogIn":
             raise
         return await addresses(visit, error.message)
-    return login.led(f"{PREFIX}/addresses")
+    return login.redirect(f"{PREFIX}/addresses")
 
 
 async def delete(visit: PageRequest) -> Response:
@@ -77,9 +77,11 @@ async def delete(visit: PageRequest) -> Response:
         items = [
             (body["floatingip"]["id"], body["floatingip"]["floating_ip_address"]) for body in bodies
         ]
-        return await show(visit, "sure.html", kind="address", items=items, plural="addresses")
+        return await show(
+            visit, "confirm-delete.html", kind="address", items=items, plural="addresses"
+        )
     await delete_each(
         chosen,
         lambda address_id: call_api(visit, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
     )
-    return login.led(f"{PREFIX}/addresses")
+    return login.redirect(f"{PREFIX}/addresses")

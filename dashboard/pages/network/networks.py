@@ -11,20 +11,20 @@ from core.errors import RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.charts import network_topology
-from dashboard.pages.compute.servers import server_names, usable
+from dashboard.pages.compute.servers import list_usable_networks, server_names
 from dashboard.render import shell, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The network service"
 TOP = "/network/v2.0"
 ROWS_MAX = 100
-DRAWN_MAX = 300
+TOPOLOGY_NODES_MAX = 300
 RANGES = ipaddress.ip_network("10.0.0.0/8")
 
 
 async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Networking API and return the body, or raise RingstackError."""
-    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
 
 
 def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
@@ -48,7 +48,7 @@ async def networks(visit: PageRequest, message: str = "") -> Response:
     ranges: dict[str, list[str]] = {}
     for subnet in subnets["subnets"]:
         ranges.setdefault(subnet["network_id"], []).append(subnet["cidr"])
-    usable_networks = usable(visit, listing["networks"])
+    usable_networks = list_usable_networks(visit, listing["networks"])
     rows, more = list_page(usable_networks, visit.query.get("after", ""))
     return await show(
         visit,
@@ -69,7 +69,7 @@ async def networks(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def drawing(visit: PageRequest) -> Response:
+async def topology(visit: PageRequest) -> Response:
     """Render the project's network topology diagram."""
     project_id = visit.session.project_id
     listing, routers, ports, servers = await asyncio.gather(
@@ -78,20 +78,20 @@ async def drawing(visit: PageRequest) -> Response:
         call_api(visit, "GET", f"/ports?project_id={project_id}"),
         server_names(visit),
     )
-    usable_networks = usable(visit, listing["networks"])
+    usable_networks = list_usable_networks(visit, listing["networks"])
     server_entries = [{"id": server_id, "name": name} for server_id, name in servers.items()]
-    rows = network_topology.drawn(
+    rows = network_topology.layout(
         network_topology.topology_nodes(
             usable_networks, routers["routers"], ports["ports"], server_entries
         )
     )
     return await show(
         visit,
-        "map.html",
-        rows=rows[:DRAWN_MAX],
-        more=max(0, len(rows) - DRAWN_MAX),
-        width=network_topology.width(rows[:DRAWN_MAX]),
-        high=network_topology.HIGH,
+        "topology.html",
+        rows=rows[:TOPOLOGY_NODES_MAX],
+        more=max(0, len(rows) - TOPOLOGY_NODES_MAX),
+        width=network_topology.width(rows[:TOPOLOGY_NODES_MAX]),
+        high=network_topology.ROW_HEIGHT,
     )
 
 
@@ -126,18 +126,21 @@ async def create_network(visit: PageRequest) -> Response:
             "id"
         ]
         if visit.field("way"):
-            await _join(visit, name, subnet, visit.field("way"))
+            await _attach_to_router(visit, name, subnet, visit.field("way"))
     except RingstackError as error:
         if error.code == "LogIn":
             raise
         message = error.message
-        if network_id and (await visit.ask("DELETE", f"{TOP}/networks/{network_id}")).status >= 300:
+        if (
+            network_id
+            and (await visit.call_api("DELETE", f"{TOP}/networks/{network_id}")).status >= 300
+        ):
             message += " The partially created network still exists."
         return await networks(visit, message)
-    return login.led(f"{PREFIX}/networks")
+    return login.redirect(f"{PREFIX}/networks")
 
 
-async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None:
+async def _attach_to_router(visit: PageRequest, name: str, subnet_id: str, way: str) -> None:
     """Attach a subnet to a router.
 
     `way` is a router ID, or `new:` followed by the external network ID for a new router.
@@ -154,7 +157,7 @@ async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None
         await call_api(visit, "PUT", path, {"subnet_id": subnet_id})
     except RingstackError:
         if kind == "new":
-            await visit.ask("DELETE", f"{TOP}/routers/{router_id}")
+            await visit.call_api("DELETE", f"{TOP}/routers/{router_id}")
         raise
 
 
@@ -170,23 +173,28 @@ async def delete(visit: PageRequest) -> Response:
         before = [
             f"openstack router remove port {shell(port['device_id'])} {port['id']}"
             for network_id, _ in items
-            for port in await _ways_out(visit, network_id)
+            for port in await _router_ports(visit, network_id)
         ]
         return await show(
-            visit, "sure.html", kind="network", items=items, plural="networks", before=before
+            visit,
+            "confirm-delete.html",
+            kind="network",
+            items=items,
+            plural="networks",
+            before=before,
         )
-    await delete_each(chosen, lambda network_id: _end(visit, quote(network_id, safe="")))
-    return login.led(f"{PREFIX}/networks")
+    await delete_each(chosen, lambda network_id: _delete_network(visit, quote(network_id, safe="")))
+    return login.redirect(f"{PREFIX}/networks")
 
 
-async def _ways_out(visit: PageRequest, network: str) -> list[dict[str, Any]]:
+async def _router_ports(visit: PageRequest, network: str) -> list[dict[str, Any]]:
     """Return the router interface ports on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
     return list((await call_api(visit, "GET", query))["ports"])
 
 
-async def _end(visit: PageRequest, network: str) -> None:
-    for port in await _ways_out(visit, network):
+async def _delete_network(visit: PageRequest, network: str) -> None:
+    for port in await _router_ports(visit, network):
         path = f"/routers/{port['device_id']}/remove_router_interface"
         await call_api(visit, "PUT", path, {"port_id": port["id"]})
     await call_api(visit, "DELETE", f"/networks/{network}")

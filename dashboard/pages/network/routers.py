@@ -19,7 +19,7 @@ OWNERS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
 
 async def network(visit: PageRequest) -> Response:
     """Render a network's subnets and ports."""
-    name = quote(visit.place["network"], safe="")
+    name = quote(visit.path_params["network"], safe="")
     body, subnets, ports, servers = await asyncio.gather(
         call_api(visit, "GET", f"/networks/{name}"),
         call_api(visit, "GET", f"/subnets?network_id={name}"),
@@ -39,7 +39,7 @@ async def network(visit: PageRequest) -> Response:
 
 async def router(visit: PageRequest, message: str = "") -> Response:
     """Render a router's external gateway and attached subnets."""
-    name = quote(visit.place["router"], safe="")
+    name = quote(visit.path_params["router"], safe="")
     body, ports, subnets = await asyncio.gather(
         call_api(visit, "GET", f"/routers/{name}"),
         call_api(visit, "GET", f"/ports?device_id={name}"),
@@ -72,7 +72,7 @@ async def router(visit: PageRequest, message: str = "") -> Response:
 
 async def act(visit: PageRequest) -> Response:
     """Add or remove router interfaces, or delete a router that has none left."""
-    action, name = visit.place["action"], quote(visit.place["router"], safe="")
+    action, name = visit.path_params["action"], quote(visit.path_params["router"], safe="")
 
     async def leave(port: str) -> Any:
         return await call_api(
@@ -87,7 +87,7 @@ async def act(visit: PageRequest) -> Response:
             await delete_each(visit.form.get("port", []), leave)
         elif action == "delete":
             await call_api(visit, "DELETE", f"/routers/{name}")
-            return login.led(f"{PREFIX}/networks/map")
+            return login.redirect(f"{PREFIX}/networks/map")
         else:
             raise NotFound("BadAction", "Unknown action.")
     except NotFound:
@@ -96,4 +96,4 @@ async def act(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await router(visit, error.message)
-    return login.led(f"{PREFIX}/router/{name}")
+    return login.redirect(f"{PREFIX}/router/{name}")

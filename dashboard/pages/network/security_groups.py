@@ -46,7 +46,7 @@ def describe_rule(rule: Mapping[str, Any]) -> str:
     return f"{protocol.upper()} {first}" + (f" to {last}" if last not in {None, first} else "")
 
 
-def whence(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
+def describe_remote(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
     """Describe a rule's remote group or CIDR. `names` maps group IDs to names."""
     if rule["remote_group_id"]:
         return f"servers in {names.get(rule['remote_group_id'], 'another group')}"
@@ -119,7 +119,7 @@ async def groups(visit: PageRequest, message: str = "") -> Response:
 
 def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     rules = [rule for rule in group["security_group_rules"] if rule["direction"] == "ingress"]
-    return sorted({f"{describe_rule(rule)} from {whence(rule, names)}" for rule in rules})
+    return sorted({f"{describe_rule(rule)} from {describe_remote(rule, names)}" for rule in rules})
 
 
 async def create_group(visit: PageRequest) -> Response:
@@ -131,12 +131,12 @@ async def create_group(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await groups(visit, error.message)
-    return login.led(f"{PREFIX}/security-group/{created['security_group']['id']}")
+    return login.redirect(f"{PREFIX}/security-group/{created['security_group']['id']}")
 
 
 async def group(visit: PageRequest, message: str = "") -> Response:
     """Render a security group's rules and servers."""
-    name = quote(visit.place["group"], safe="")
+    name = quote(visit.path_params["group"], safe="")
     body, ports, servers = await asyncio.gather(
         call_api(visit, "GET", f"/security-groups/{name}"),
         call_api(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
@@ -148,7 +148,7 @@ async def group(visit: PageRequest, message: str = "") -> Response:
     }
     names = {group_info["id"]: group_info["name"]}
     rules = [
-        (rule, describe_rule(rule), whence(rule, names))
+        (rule, describe_rule(rule), describe_remote(rule, names))
         for rule in group_info["security_group_rules"]
     ]
     return await show(
@@ -168,20 +168,20 @@ async def group(visit: PageRequest, message: str = "") -> Response:
 
 async def act(visit: PageRequest) -> Response:
     """Add or delete rules, or add servers to or remove them from the group."""
-    action, name = visit.place["action"], quote(visit.place["group"], safe="")
+    action, name = visit.path_params["action"], quote(visit.path_params["group"], safe="")
 
     async def end(rule: str) -> Any:
         return await call_api(visit, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
 
     async def change(server: str, verb: str) -> None:
         path = f"{TOP}/servers/{quote(server, safe='')}/action"
-        body = {f"{verb}SecurityGroup": {"name": visit.place["group"]}}
-        raise_for_status(SERVICE, await visit.ask("POST", path, body, headers=VERSION))
+        body = {f"{verb}SecurityGroup": {"name": visit.path_params["group"]}}
+        raise_for_status(SERVICE, await visit.call_api("POST", path, body, headers=VERSION))
 
     try:
         if action == "allow":
             form = {field_name: visit.field(field_name) for field_name in FIELDS}
-            rule = rule_from_form(form, visit.place["group"])
+            rule = rule_from_form(form, visit.path_params["group"])
             await call_api(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
             await delete_each(visit.form.get("rule", []), end)
@@ -199,7 +199,7 @@ async def act(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await group(visit, error.message)
-    return login.led(f"{PREFIX}/security-group/{name}")
+    return login.redirect(f"{PREFIX}/security-group/{name}")
 
 
 async def delete(visit: PageRequest) -> Response:
@@ -211,9 +211,11 @@ async def delete(visit: PageRequest) -> Response:
             for group_id in chosen
         ]
         items = [(body["security_group"]["id"], body["security_group"]["name"]) for body in bodies]
-        return await show(visit, "sure.html", kind="group", items=items, plural="security-groups")
+        return await show(
+            visit, "confirm-delete.html", kind="group", items=items, plural="security-groups"
+        )
     await delete_each(
         chosen,
         lambda group_id: call_api(visit, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
     )
-    return login.led(f"{PREFIX}/security-groups")
+    return login.redirect(f"{PREFIX}/security-groups")

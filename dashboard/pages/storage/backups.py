@@ -12,7 +12,7 @@ from dashboard.pages.storage.volumes import ROWS_MAX, call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
-PASSING = {"creating", "restoring", "deleting"}
+TRANSIENT_STATES = {"creating", "restoring", "deleting"}
 
 
 async def backups(visit: PageRequest, message: str = "") -> Response:
@@ -31,7 +31,7 @@ async def backups(visit: PageRequest, message: str = "") -> Response:
         rows=rows,
         volumes={volume["id"]: volume["name"] or volume["id"] for volume in volumes["volumes"]},
         more=rows[-1]["id"] if "backups_links" in listing else "",
-        passing=any(backup["status"] in PASSING for backup in rows),
+        is_changing=any(backup["status"] in TRANSIENT_STATES for backup in rows),
         message=message,
     )
 
@@ -44,23 +44,27 @@ async def create_backup(visit: PageRequest) -> Response:
         "incremental": bool(visit.field("incremental")),
         "force": True,
     }
-    return await _or_say(visit, "/backups", {"backup": backup_spec})
+    return await _call_or_show_error(visit, "/backups", {"backup": backup_spec})
 
 
 async def restore(visit: PageRequest) -> Response:
     """Restore a backup to a new volume."""
-    path = f"/backups/{quote(visit.place['backup'], safe='')}/restore"
-    return await _or_say(visit, path, {"restore": {"name": visit.field("name") or None}})
+    path = f"/backups/{quote(visit.path_params['backup'], safe='')}/restore"
+    return await _call_or_show_error(
+        visit, path, {"restore": {"name": visit.field("name") or None}}
+    )
 
 
-async def _or_say(visit: PageRequest, path: str, body: dict[str, dict[str, object]]) -> Response:
+async def _call_or_show_error(
+    visit: PageRequest, path: str, body: dict[str, dict[str, object]]
+) -> Response:
     try:
         await call_api(visit, "POST", path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await backups(visit, error.message)
-    return login.led(f"{PREFIX}/backups")
+    return login.redirect(f"{PREFIX}/backups")
 
 
 async def delete(visit: PageRequest) -> Response:
@@ -75,8 +79,10 @@ async def delete(visit: PageRequest) -> Response:
             (body["backup"]["id"], body["backup"]["name"] or body["backup"]["id"])
             for body in bodies
         ]
-        return await show(visit, "sure.html", kind="backup", items=items, plural="backups")
+        return await show(
+            visit, "confirm-delete.html", kind="backup", items=items, plural="backups"
+        )
     await delete_each(
         chosen, lambda backup_id: call_api(visit, "DELETE", f"/backups/{quote(backup_id, safe='')}")
     )
-    return login.led(f"{PREFIX}/backups")
+    return login.redirect(f"{PREFIX}/backups")

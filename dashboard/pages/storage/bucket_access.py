@@ -34,7 +34,7 @@ async def bucket_access(visit: PageRequest, text: str | None = None, message: st
     bucket = await bucket_of(visit)
     policy, acl, block, ownership, container, projects = await asyncio.gather(
         _policy(bucket),
-        bucket.ask("GET", query={"acl": ""}),
+        bucket.request("GET", query={"acl": ""}),
         bucket.configuration("publicAccessBlock"),
         bucket.configuration("ownershipControls"),
         visit.objects("HEAD", bucket.name),
@@ -80,7 +80,7 @@ async def bucket_access(visit: PageRequest, text: str | None = None, message: st
 async def _policy(bucket: Bucket) -> str:
     """Return the bucket policy as a string, or "" if there is none."""
     try:
-        return (await bucket.ask("GET", query={"policy": ""})).body.decode()
+        return (await bucket.request("GET", query={"policy": ""})).body.decode()
     except NotFound as error:
         if error.code != "NoSuchBucketPolicy":
             raise
@@ -152,14 +152,14 @@ async def change(visit: PageRequest) -> Response:
         "unblock": _unblock,
         "own": _set_object_ownership,
     }
-    name, bucket = visit.place["action"], await bucket_of(visit)
+    name, bucket = visit.path_params["action"], await bucket_of(visit)
     if name == "policy":
         return await _save(visit, bucket)
     action = actions.get(name)
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
     question = await action(visit, bucket)
-    return question or login.led(f"{bucket_url(bucket.name)}/access")
+    return question or login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
 async def _save(visit: PageRequest, bucket: Bucket) -> Response:
@@ -169,11 +169,11 @@ async def _save(visit: PageRequest, bucket: Bucket) -> Response:
         await _set(bucket, text if text.strip() else "")
     except Refused as error:
         return await bucket_access(visit, text, error.message + line_of(text, error.message))
-    return login.led(f"{bucket_url(bucket.name)}/access")
+    return login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
 async def _set(bucket: Bucket, policy: str) -> None:
-    await bucket.ask("PUT" if policy else "DELETE", query={"policy": ""}, body=policy.encode())
+    await bucket.request("PUT" if policy else "DELETE", query={"policy": ""}, body=policy.encode())
 
 
 def line_of(text: str, message: str) -> str:

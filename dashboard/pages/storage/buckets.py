@@ -19,21 +19,21 @@ from core.errors import NotFound, Refused, Unavailable
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.s3_client import Bucket, account_of, bucket_of
-from dashboard.pages.storage.version_listing import Page, of_object
+from dashboard.pages.storage.version_listing import Page, object_versions
 from dashboard.render import is_reachable, show
 from dashboard.request_context import PREFIX, PageRequest
 
 ROWS_MAX = 100
 FOLDERS_MAX = 20  # Breadcrumb limit, because a name can consist entirely of slashes.
 # Objects per request, so that the store replies in time and the page can show progress.
-DELETED_AT_ONCE = 1000
+DELETE_BATCH_SIZE = 1000
 # Bucket names that every S3 client accepts.
 NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 COUNTED_MAX = 1000
 DOWNLOAD_S = 900
 # Long lifetime is safe: these URLs are useless once the multipart upload ends.
 PARTS_S = 86_400
-LIVES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
+LIFETIMES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
 SIGNED_MAX = 100
 # Upload requests that may be presigned, as (method, query parameter names).
 STEPS = frozenset(
@@ -94,12 +94,12 @@ async def create_bucket(visit: PageRequest) -> Response:
         message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
         return await buckets(visit, message, name)
     try:
-        await Bucket(visit, await account_of(visit), name).ask("PUT")
+        await Bucket(visit, await account_of(visit), name).request("PUT")
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await buckets(visit, error.message, name)
-    return login.led(bucket_url(name))
+    return login.redirect(bucket_url(name))
 
 
 def bucket_url(bucket: str, prefix: str = "") -> str:
@@ -110,7 +110,7 @@ def bucket_url(bucket: str, prefix: str = "") -> str:
 
 async def delete_bucket(visit: PageRequest) -> Response:
     """Delete an empty bucket without confirmation, or raise Refused if not empty."""
-    bucket = visit.place["bucket"]
+    bucket = visit.path_params["bucket"]
     try:
         await visit.objects("DELETE", bucket)
     except Refused as error:
@@ -121,7 +121,7 @@ async def delete_bucket(visit: PageRequest) -> Response:
             "If the bucket is versioned, also delete the remaining versions on the Versions tab."
         )
         raise Refused("NotEmpty", message) from None
-    return login.led(f"{PREFIX}/buckets")
+    return login.redirect(f"{PREFIX}/buckets")
 
 
 # -- Objects --------------------------------------------------------------------------------------
@@ -138,7 +138,7 @@ class Row(NamedTuple):
 
 async def bucket(visit: PageRequest) -> Response:
     """Render a folder, 100 rows per page. The `begins` parameter filters by prefix."""
-    name = visit.place["bucket"]
+    name = visit.path_params["bucket"]
     prefix = visit.query.get("prefix") or unquote(visit.query.get("in", ""))
     begins, after = visit.query.get("begins", ""), visit.query.get("after", "")
     query = {"format": "json", "delimiter": "/", "limit": str(ROWS_MAX + 1)}
@@ -149,7 +149,7 @@ async def bucket(visit: PageRequest) -> Response:
         visit,
         "bucket.html",
         bucket=name,
-        keeps=reply.headers.get("x-versions-enabled") == "True",
+        keeps_versions=reply.headers.get("x-versions-enabled") == "True",
         prefix_in=prefix,
         begins=begins,
         site=visit.object_site,
@@ -189,16 +189,16 @@ def name_in(visit: PageRequest) -> str:
 
 async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> Response:
     """Render an object's details and actions, or a deleted object's versions."""
-    bucket, name = visit.place["bucket"], name_in(visit)
+    bucket, name = visit.path_params["bucket"], name_in(visit)
     account, reachable = await _account(visit), is_reachable(name)
     headers, versions = await asyncio.gather(
         _head(visit, bucket, name), _versions(visit, account, bucket, name)
     )
     if headers is None and not versions.rows:
         raise NotFound("NoObject", f"The object was not found in {bucket}.")
-    facts = _facts(headers or {})
-    if account is not None and headers is not None and versions.is_kept:
-        facts |= await _lock_facts(visit, Bucket(visit, account, bucket), name)
+    facts = _object_properties(headers or {})
+    if account is not None and headers is not None and versions.is_versioned:
+        facts |= await _lock_properties(visit, Bucket(visit, account, bucket), name)
     meta = "x-object-meta-"
     user_metadata = {
         key.removeprefix(meta): value
@@ -217,13 +217,13 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
         label=name.removeprefix(folder),
         path=path_to(bucket, folder),
         place=bucket_url(bucket),
-        is_there=headers is not None,
+        object_exists=headers is not None,
         facts=facts,
         own=user_metadata,
         preview=preview,
         reachable=reachable,
         has_key=account is not None,
-        lives=LIVES_S,
+        lifetimes=LIFETIMES_S,
         link=link,
         life=life,
         versions=versions,
@@ -239,7 +239,7 @@ class Preview(NamedTuple):
 
     element: str
     content: str
-    is_cut: bool = False
+    is_truncated: bool = False
 
 
 async def _preview(
@@ -249,7 +249,7 @@ async def _preview(
 
     Markup is shown as source text.
     """
-    bucket, size = visit.place["bucket"], int(headers.get("content-length", 0))
+    bucket, size = visit.path_params["bucket"], int(headers.get("content-length", 0))
     kind = headers.get("content-type", "").partition(";")[0].strip().lower()
     element = next((tag for tag, kinds in ELEMENTS.items() if kinds.fullmatch(kind)), None)
     if element is None or not size:
@@ -262,7 +262,7 @@ async def _preview(
         return None
     range_header = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
     try:
-        reply = await Bucket(visit, account, bucket).ask("GET", name, headers=range_header)
+        reply = await Bucket(visit, account, bucket).request("GET", name, headers=range_header)
     except Refused:
         return None
     # The rest of the page is most needed when the data is unreadable.
@@ -287,7 +287,9 @@ async def _account(visit: PageRequest) -> Account | None:
 async def _versions(visit: PageRequest, account: Account | None, bucket: str, name: str) -> Page:
     if account is None:
         return Page([])
-    return await of_object(Bucket(visit, account, bucket), name, visit.query.get("before", ""))
+    return await object_versions(
+        Bucket(visit, account, bucket), name, visit.query.get("before", "")
+    )
 
 
 async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | None:
@@ -298,7 +300,7 @@ async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | 
         return None
 
 
-def _facts(headers: dict[str, str]) -> dict[str, str]:
+def _object_properties(headers: dict[str, str]) -> dict[str, str]:
     """Return an object's size, type, modification time and ETag for display."""
     count = int(headers.get("content-length", 0))
     return {
@@ -309,13 +311,13 @@ def _facts(headers: dict[str, str]) -> dict[str, str]:
     }
 
 
-async def _lock_facts(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
+async def _lock_properties(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
     """Return the latest version's retention and legal hold for display.
 
     The result is empty if the object can only be read with its own encryption key.
     """
     try:
-        headers = (await bucket.ask("HEAD", name)).headers
+        headers = (await bucket.request("HEAD", name)).headers
     except Refused:
         return {}
     facts = {}
@@ -335,16 +337,18 @@ async def download(visit: PageRequest) -> Response:
     if version_id := visit.query.get("id"):
         saved["versionId"] = version_id
     account = await account_of(visit)
-    return login.led(_link(visit, account, visit.place["bucket"], name, DOWNLOAD_S, saved))
+    return login.redirect(
+        _link(visit, account, visit.path_params["bucket"], name, DOWNLOAD_S, saved)
+    )
 
 
 async def share(visit: PageRequest) -> Response:
     """Create and show a presigned URL that grants temporary read access."""
     life = visit.field("life")
-    if life not in LIVES_S:
+    if life not in LIFETIMES_S:
         raise Refused("BadLife", "A link must be valid for an hour, a day or a week.")
     account, name = await account_of(visit), name_in(visit)
-    link = _link(visit, account, visit.place["bucket"], name, LIVES_S[life])
+    link = _link(visit, account, visit.path_params["bucket"], name, LIFETIMES_S[life])
     return await object_detail(visit, link, life)
 
 
@@ -353,11 +357,15 @@ async def delete(visit: PageRequest) -> Response:
 
     Each request deletes about 1,000 objects and returns a page that continues.
     """
-    bucket, objects, folders = visit.place["bucket"], visit.names("object"), visit.names("folder")
+    bucket, objects, folders = (
+        visit.path_params["bucket"],
+        visit.names("object"),
+        visit.names("folder"),
+    )
     prefix = "".join(visit.names("prefix"))
     chosen = [("object", name) for name in objects] + [("folder", name) for name in folders]
     if not chosen:
-        return login.led(bucket_url(bucket, prefix))
+        return login.redirect(bucket_url(bucket, prefix))
     page_context: dict[str, Any] = {
         "bucket": bucket,
         "prefix_in": prefix,
@@ -366,12 +374,18 @@ async def delete(visit: PageRequest) -> Response:
     }
     if visit.field("sure") != "yes":
         versioning = await (await bucket_of(visit)).configuration("versioning")
-        keeps = versioning is not None and versioning.at("Status") == "Enabled"
+        keeps_versions = versioning is not None and versioning.at("Status") == "Enabled"
         return await show(
-            visit, "delete.html", keeps=keeps, chosen=chosen, done=0, after="", **page_context
+            visit,
+            "delete.html",
+            keeps_versions=keeps_versions,
+            chosen=chosen,
+            done=0,
+            after="",
+            **page_context,
         )
     names, after = list(objects), "".join(visit.names("after"))
-    while folders and (room := DELETED_AT_ONCE - len(names)) > 0:
+    while folders and (room := DELETE_BATCH_SIZE - len(names)) > 0:
         query = {"format": "json", "prefix": folders[0], "limit": str(room), "marker": after}
         listed = (await visit.objects("GET", bucket, query=query)).body or []
         names += [entry["name"] for entry in listed]
@@ -379,12 +393,18 @@ async def delete(visit: PageRequest) -> Response:
     if names:
         await _delete_all(visit, bucket, names)
     if not folders:
-        return login.led(bucket_url(bucket, prefix))
+        return login.redirect(bucket_url(bucket, prefix))
     before = visit.field("done")
     done = len(names) + (int(before) if re.fullmatch(r"[0-9]{1,12}", before) else 0)
     left = [("folder", name) for name in folders]
     return await show(
-        visit, "delete.html", keeps=False, chosen=left, done=done, after=after, **page_context
+        visit,
+        "delete.html",
+        keeps_versions=False,
+        chosen=left,
+        done=done,
+        after=after,
+        **page_context,
     )
 
 
@@ -442,7 +462,7 @@ async def sign(visit: PageRequest) -> Response:
         raise Refused("BadRequest", f"Invalid upload list: {error}") from None
     if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
         raise Refused("BadRequest", "Only uploads can be signed, at most 100 per request.")
-    account, bucket = await account_of(visit), visit.place["bucket"]
+    account, bucket = await account_of(visit), visit.path_params["bucket"]
     urls = [
         signed_url(
             account,

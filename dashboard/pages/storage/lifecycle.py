@@ -32,8 +32,8 @@ class Rule(NamedTuple):
     """Lifecycle rule described for display."""
 
     id: str
-    about: str
-    does: list[str]
+    scope: str
+    actions: list[str]
     is_on: bool
 
 
@@ -52,7 +52,7 @@ async def lifecycle(visit: PageRequest, message: str = "") -> Response:
         bucket=bucket.name,
         place=bucket_url(bucket.name),
         rules=[rule_of(rule) for rule in config.all("Rule")] if config else [],
-        keeps=bool(versioning and versioning.at("Status")),
+        keeps_versions=bool(versioning and versioning.at("Status")),
         form=form,
         message=message,
         example=json.dumps({"Rules": [example]}),
@@ -61,7 +61,7 @@ async def lifecycle(visit: PageRequest, message: str = "") -> Response:
 
 async def change(visit: PageRequest) -> Response:
     """Add a lifecycle rule or remove the selected ones."""
-    bucket, action = await bucket_of(visit), visit.place["action"]
+    bucket, action = await bucket_of(visit), visit.path_params["action"]
     config = await bucket.configuration("lifecycle")
     rules = list(config.all("Rule")) if config else []
     if action == "add":
@@ -82,7 +82,7 @@ async def change(visit: PageRequest) -> Response:
         await bucket.configure("lifecycle", new_config)
     else:
         raise NotFound("NoPage", "Unknown action.")
-    return login.led(f"{bucket_url(bucket.name)}/lifecycle")
+    return login.redirect(f"{bucket_url(bucket.name)}/lifecycle")
 
 
 async def _confirm_expiration(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
@@ -171,14 +171,14 @@ def rule_of(rule: Element) -> Rule:
         )
     if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
         does.append(f"incomplete uploads are aborted after {_days(days)}")
-    return Rule(rule.at("ID"), _about(rule), does, rule.at("Status") == "Enabled")
+    return Rule(rule.at("ID"), _describe_filter(rule), does, rule.at("Status") == "Enabled")
 
 
 def _days(text: str) -> str:
     return f"{text} day{'s' * (text != '1')}"
 
 
-def _about(rule: Element) -> str:
+def _describe_filter(rule: Element) -> str:
     """Describe the objects that a rule's filter selects."""
     filters = rule.all("Filter")
     both = filters[0].all("And") if filters else []

@@ -12,18 +12,18 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-EVERYBODY = "Everyone"
+EVERYONE = "Everyone"
 ARN = "arn:aws:s3:::"
 _PRINCIPAL = re.compile(r"arn:aws:iam::([^:]+):(?:root|user/(.+)|(role/.+))\Z")
-_WORDS = {  # In display order.
+_ACTION_LABELS = {  # In display order.
     "s3:*": "perform all actions on",
     "s3:GetObject": "read",
     "s3:ListBucket": "list",
     "s3:PutObject": "write",
     "s3:DeleteObject": "delete",
 }
-_KNOWN = {action.lower(): action for action in _WORDS}
-_GROUPS = {"AllUsers": EVERYBODY, "AuthenticatedUsers": "Everyone with an account"}
+_ACTIONS_BY_LOWERCASE = {action.lower(): action for action in _ACTION_LABELS}
+_GROUPS = {"AllUsers": EVERYONE, "AuthenticatedUsers": "Everyone with an account"}
 _GRANTS = {  # Permissions of the bucket ACL.
     "FULL_CONTROL": "list, write, write the ACL",
     "READ": "list",
@@ -36,25 +36,25 @@ _GRANTS = {  # Permissions of the bucket ACL.
 class Line(NamedTuple):
     """One permission. `statement` identifies the policy statement that grants it; see `mark_of`."""
 
-    who: str
-    may: str
-    where: str = "all objects"
+    principal: str
+    actions: str
+    resources: str = "all objects"
     statement: str = ""
     denies: bool = False
     conditional: bool = False
-    held_back: bool = False  # Overridden by the public access block.
+    is_blocked: bool = False  # Overridden by the public access block.
 
     @property
     def sentence(self) -> str:
         """The description without its subject."""
         may = "may not" if self.denies else "may"
         if_so = ", with conditions" if self.conditional else ""
-        return f"{may} {self.may} {self.where}{if_so}"
+        return f"{may} {self.actions} {self.resources}{if_so}"
 
     @property
     def is_public(self) -> bool:
         """True if the permission gives effective public access."""
-        return self.who.startswith(EVERYBODY) and not self.denies and not self.held_back
+        return self.principal.startswith(EVERYONE) and not self.denies and not self.is_blocked
 
 
 class Rules(NamedTuple):
@@ -80,15 +80,15 @@ def lines_of(rules: Rules, bucket: str, projects: Mapping[str, str]) -> list[Lin
     `projects` maps project IDs to names.
     """
     policy_lines = [
-        _of_statement(statement, bucket, projects) for statement in statements(rules.policy)
+        _statement_line(statement, bucket, projects) for statement in statements(rules.policy)
     ]
-    lines = [*policy_lines, *map(_of_grant, rules.grants), *_of_swift(rules, projects)]
+    lines = [*policy_lines, *map(_grant_line, rules.grants), *_swift_acl_lines(rules, projects)]
     # With a public policy, this setting blocks all other projects, regardless of how they were
     # granted access.
     if "RestrictPublicBuckets" in rules.block and any(
         line.is_public and not line.conditional for line in policy_lines
     ):
-        lines = [line if line.denies else line._replace(held_back=True) for line in lines]
+        lines = [line if line.denies else line._replace(is_blocked=True) for line in lines]
     return sorted(lines, key=lambda line: not line.is_public)
 
 
@@ -97,8 +97,8 @@ def summary(lines: Sequence[Line], project: str) -> str:
     public = [line for line in lines if line.is_public]
     if public:
         more = f"; {len(public)} rules grant public access" if len(public) > 1 else ""
-        return f"{public[0].who} {public[0].sentence}{more}."
-    others = [line for line in lines if not line.denies and not line.held_back]
+        return f"{public[0].principal} {public[0].sentence}{more}."
+    others = [line for line in lines if not line.denies and not line.is_blocked]
     if others:
         return f"Members of {project} and other principals have access."
     return f"Only members of {project} have access."
@@ -123,7 +123,7 @@ def with_statement(policy: str, statement: dict[str, Any]) -> str:
     """Return the policy with a statement appended, unless it is already present."""
     document = json.loads(policy) if policy else {"Version": "2012-10-17"}
     existing = statements(policy)
-    return _written(
+    return _policy_json(
         {**document, "Statement": [*existing, *([statement] if statement not in existing else [])]}
     )
 
@@ -131,10 +131,10 @@ def with_statement(policy: str, statement: dict[str, Any]) -> str:
 def without_statement(policy: str, mark: str) -> str:
     """Return the policy without the marked statement, or "" if none would remain."""
     left = [statement for statement in statements(policy) if mark_of(statement) != mark]
-    return _written({**json.loads(policy), "Statement": left}) if left else ""
+    return _policy_json({**json.loads(policy), "Statement": left}) if left else ""
 
 
-def _written(policy: dict[str, Any]) -> str:
+def _policy_json(policy: dict[str, Any]) -> str:
     return json.dumps(policy, indent=2, ensure_ascii=False)
 
 
@@ -157,7 +157,7 @@ def _texts(value: Any) -> list[str]:
     return [str(item) for item in (value if isinstance(value, list) else [value])]
 
 
-def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
+def _statement_line(statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
     but_who, but_what, but_where = (
         f"Not{name}" in statement for name in ("Principal", "Action", "Resource")
     )
@@ -165,7 +165,9 @@ def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[s
         statement["NotPrincipal" if but_who else "Principal"], projects
     )
     actions = _describe_actions(_texts(statement["NotAction" if but_what else "Action"]))
-    where = _where(_texts(statement["NotResource" if but_where else "Resource"]), bucket)
+    where = _describe_resources(
+        _texts(statement["NotResource" if but_where else "Resource"]), bucket
+    )
     return Line(
         f"Everyone except {principals}" if but_who else principals,
         f"perform all actions except {actions}" if but_what else actions,
@@ -178,18 +180,18 @@ def _of_statement(statement: Mapping[str, Any], bucket: str, projects: Mapping[s
 
 def _describe_principal(principal: Any, projects: Mapping[str, str]) -> str:
     if principal == "*":
-        return EVERYBODY
+        return EVERYONE
     labels = [
         _name(kind, identifier, projects)
         for kind, identifiers in principal.items()
         for identifier in _texts(identifiers)
     ]
-    return EVERYBODY if EVERYBODY in labels else ", ".join(labels)
+    return EVERYONE if EVERYONE in labels else ", ".join(labels)
 
 
 def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
     if kind == "AWS" and text == "*":
-        return EVERYBODY
+        return EVERYONE
     if kind == "CanonicalUser":
         return f"the project {text[:8]}…"
     if kind != "AWS":
@@ -202,15 +204,17 @@ def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
 
 
 def _describe_actions(actions: Sequence[str]) -> str:
-    canonical_actions = {_KNOWN.get(action_name.lower(), action_name) for action_name in actions}
+    canonical_actions = {
+        _ACTIONS_BY_LOWERCASE.get(action_name.lower(), action_name) for action_name in actions
+    }
     if "s3:*" in canonical_actions:
-        return _WORDS["s3:*"]
-    phrases = [words for action, words in _WORDS.items() if action in canonical_actions]
-    others = ", ".join(sorted(canonical_actions - _WORDS.keys()))
+        return _ACTION_LABELS["s3:*"]
+    phrases = [words for action, words in _ACTION_LABELS.items() if action in canonical_actions]
+    others = ", ".join(sorted(canonical_actions - _ACTION_LABELS.keys()))
     return ", ".join([*phrases, *([f"use {others} with"] if others else [])])
 
 
-def _where(resources: Sequence[str], bucket: str) -> str:
+def _describe_resources(resources: Sequence[str], bucket: str) -> str:
     """Describe a statement's resource patterns."""
     paths = [resource.removeprefix(ARN) for resource in resources]
     if {f"{bucket}/*", f"{bucket}*", "*"} & set(paths):
@@ -222,9 +226,9 @@ def _describe_path(path: str, bucket: str) -> str:
     if path == bucket:
         return "the bucket itself"
     below = path.removeprefix(f"{bucket}/")
-    signs = re.sub(r"[^*?]", "", re.sub(r"\$\{[*?$]\}", "", below))
+    severities = re.sub(r"[^*?]", "", re.sub(r"\$\{[*?$]\}", "", below))
     name = re.sub(r"\$\{([*?$])\}", r"\1", below)
-    if signs == "*" and below.endswith("*"):
+    if severities == "*" and below.endswith("*"):
         return f"objects with the prefix “{name[:-1]}”"
     return f"“{name}”"
 
@@ -232,13 +236,13 @@ def _describe_path(path: str, bucket: str) -> str:
 # -- Access control lists -------------------------------------------------------------------------
 
 
-def _of_grant(grant: tuple[str, str]) -> Line:
+def _grant_line(grant: tuple[str, str]) -> Line:
     grantee, permission = grant
     grantee_label = _GROUPS.get(grantee, f"the project {grantee[:8]}…")
     return Line(grantee_label, _GRANTS.get(permission, permission), "(bucket ACL)")
 
 
-def _of_swift(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
+def _swift_acl_lines(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
     """Describe the Swift container ACLs.
 
     `.r:*` and `.rlistings` apply to anonymous clients; the other entries name users.
@@ -257,13 +261,13 @@ def _of_swift(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
                 denies=item.startswith(".r:-"),
             )
             held_back = line.is_public and "IgnorePublicAcls" in rules.block
-            lines.append(line._replace(held_back=held_back))
+            lines.append(line._replace(is_blocked=held_back))
     return lines
 
 
 def _swift_name(item: str, projects: Mapping[str, str]) -> str:
     if item == ".r:*":
-        return EVERYBODY
+        return EVERYONE
     if item.startswith(".r:"):
         return f"Everyone with the referrer {item[3:].removeprefix('-')}"
     if item == "*:*":

@@ -37,7 +37,7 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
         bucket=bucket.name,
         place=bucket_url(bucket.name),
         message=message,
-        keeps=versioning is not None and versioning.at("Status") == "Enabled",
+        keeps_versions=versioning is not None and versioning.at("Status") == "Enabled",
         is_locked=lock is not None,
         mode=lock.at(*retention_path, "Mode") if lock else "",
         days=lock.at(*retention_path, "Days") if lock else "",
@@ -50,7 +50,7 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
 
 async def change(visit: PageRequest) -> Response:
     """Set object lock or encryption, showing any API error on the page."""
-    action, bucket = visit.place["action"], await bucket_of(visit)
+    action, bucket = visit.path_params["action"], await bucket_of(visit)
     if action not in {"lock", "encryption"}:
         raise NotFound("NoPage", "Unknown action.")
     try:
@@ -59,7 +59,7 @@ async def change(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await protection(visit, error.message)
-    return question or login.led(f"{bucket_url(bucket.name)}/protection")
+    return question or login.redirect(f"{bucket_url(bucket.name)}/protection")
 
 
 async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:

@@ -16,11 +16,11 @@ from lxml import etree
 from core.api.client import Reply
 from core.auth.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
-from dashboard.request_context import PageRequest, noted, raise_for_status
+from dashboard.request_context import PageRequest, raise_for_status, with_request_id
 from dashboard.session import Session
 
 HOST = "localhost"  # This host name selects path-style addressing.
-LIFE_S = 60
+SIGNATURE_TTL_S = 60
 ABSENT = frozenset(  # Error codes that mean a configuration has not been set.
     {
         "NoSuchBucketPolicy",
@@ -93,7 +93,7 @@ async def account_of(visit: PageRequest) -> Account:
     """
     session = visit.session
     top = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
-    listed = raise_for_status("The identity service", await visit.ask("GET", top)).body[
+    listed = raise_for_status("The identity service", await visit.call_api("GET", top)).body[
         "credentials"
     ]
     project_keys = [
@@ -102,7 +102,7 @@ async def account_of(visit: PageRequest) -> Account:
         if credential["tenant_id"] == session.project_id and credential["secret"]
     ]
     if not project_keys:
-        reply = await visit.ask("POST", top, {"tenant_id": session.project_id})
+        reply = await visit.call_api("POST", top, {"tenant_id": session.project_id})
         if reply.status == 403:
             raise Refused("NoKey", _no_key(session))
         project_keys = [raise_for_status("The identity service", reply).body["credential"]]
@@ -126,7 +126,7 @@ class Bucket:
         self._account = account
         self.name = name
 
-    async def ask(
+    async def request(
         self,
         method: str,
         key: str = "",
@@ -152,14 +152,14 @@ class Bucket:
             f"http://{HOST}",
             path_of(self.name, key),
             query=full_query,
-            life_s=LIFE_S,
+            life_s=SIGNATURE_TTL_S,
             now_us=site.env.wall_us(),
         )
         target = url.removeprefix(f"http://{HOST}")
         request_headers = {"Host": HOST, **(headers or {})}
         reply = await site.objects.call(method, target, body, headers=request_headers)
         if reply.status >= 300:
-            raise noted(_error_from_reply(reply), reply.headers)
+            raise with_request_id(_error_from_reply(reply), reply.headers)
         return reply
 
     async def claim(self) -> None:
@@ -168,7 +168,7 @@ class Bucket:
         Creating a container through Swift does not register the name.
         """
         try:
-            await self.ask("PUT")
+            await self.request("PUT")
         except Refused as error:
             if error.code != "BucketAlreadyOwnedByYou":
                 raise
@@ -176,7 +176,7 @@ class Bucket:
     async def configuration(self, name: str) -> Element | None:
         """Return a bucket configuration such as `lifecycle` or `cors`, or None if unset."""
         try:
-            return parse((await self.ask("GET", query={name: ""})).body)
+            return parse((await self.request("GET", query={name: ""})).body)
         except RingstackError as error:
             if error.code in ABSENT:
                 return None
@@ -185,14 +185,14 @@ class Bucket:
     async def configure(self, name: str, config: Element | None) -> None:
         """Replace a bucket configuration, or delete it if `config` is None."""
         if config is None:
-            await self.ask("DELETE", query={name: ""})
+            await self.request("DELETE", query={name: ""})
             return
-        await self.ask("PUT", query={name: ""}, body=config.render().encode())
+        await self.request("PUT", query={name: ""}, body=config.render().encode())
 
 
 async def bucket_of(visit: PageRequest) -> Bucket:
     """Return a client for the bucket named in the request path."""
-    return Bucket(visit, await account_of(visit), visit.place["bucket"])
+    return Bucket(visit, await account_of(visit), visit.path_params["bucket"])
 
 
 def _error_from_reply(reply: Reply) -> RingstackError:

@@ -22,7 +22,7 @@ class Version(NamedTuple):
     changed: str
     size: int = 0
     is_newest: bool = False
-    is_mark: bool = False
+    is_delete_marker: bool = False
 
 
 class Page(NamedTuple):
@@ -35,7 +35,7 @@ class Page(NamedTuple):
     after: tuple[str, str] = ("", "")
 
     @property
-    def is_kept(self) -> bool:
+    def is_versioned(self) -> bool:
         """True if the object is versioned.
 
         In an unversioned bucket, the only version has the ID `null`.
@@ -43,14 +43,14 @@ class Page(NamedTuple):
         return len(self.rows) > 1 or any(row.id != "null" for row in self.rows)
 
 
-async def listed(
+async def list_versions(
     bucket: Bucket, prefix: str, limit: int, after: tuple[str, str] = ("", "")
 ) -> Page:
     """List a page of versions under a prefix, or raise RingstackError."""
     query = {"versions": "", "encoding-type": "url", "prefix": prefix, "max-keys": str(limit)}
     markers = zip(("key-marker", "version-id-marker"), after, strict=True)
     query |= {name: value for name, value in markers if value}
-    document = parse((await bucket.ask("GET", query=query)).body)
+    document = parse((await bucket.request("GET", query=query)).body)
     rows = [_version(part) for part in document.parts if part.name in {"Version", "DeleteMarker"}]
     return Page(rows, (unquote(document.at("NextKeyMarker")), document.at("NextVersionIdMarker")))
 
@@ -62,17 +62,17 @@ def _version(entry: Element) -> Version:
         entry.at("LastModified").removesuffix("Z"),
         int(entry.at("Size") or 0),
         is_newest=entry.at("IsLatest") == "true",
-        is_mark=entry.name == "DeleteMarker",
+        is_delete_marker=entry.name == "DeleteMarker",
     )
 
 
-async def of_object(bucket: Bucket, name: str, before: str = "") -> Page:
+async def object_versions(bucket: Bucket, name: str, before: str = "") -> Page:
     """List up to 100 versions of an object, older than version `before` if given.
 
     The page is empty if the listing is denied.
     """
     try:
-        page = await listed(bucket, name, ROWS_MAX, (name if before else "", before))
+        page = await list_versions(bucket, name, ROWS_MAX, (name if before else "", before))
     except Refused:
         return Page([])
     rows = [row for row in page.rows if row.name == name]

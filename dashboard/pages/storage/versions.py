@@ -11,12 +11,12 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.buckets import bucket_url, name_in, path_to
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
-from dashboard.pages.storage.version_listing import ROWS_MAX, listed, of_object
+from dashboard.pages.storage.version_listing import ROWS_MAX, list_versions, object_versions
 from dashboard.render import confirm, show
 from dashboard.request_context import PageRequest, delete_each
 
-NAMED_MAX = 10  # Names listed in a confirmation.
-LOOKED_AT = 1000  # Versions scanned per page of deleted objects.
+CONFIRMED_NAMES_MAX = 10  # Names listed in a confirmation.
+SCANNED_PER_PAGE = 1000  # Versions scanned per page of deleted objects.
 MODES = ("GOVERNANCE", "COMPLIANCE")
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
@@ -32,9 +32,9 @@ async def versions(visit: PageRequest) -> Response:
     state, lock, page = await asyncio.gather(
         bucket.configuration("versioning"),
         bucket.configuration("object-lock"),
-        listed(bucket, prefix, LOOKED_AT, after),
+        list_versions(bucket, prefix, SCANNED_PER_PAGE, after),
     )
-    deleted = [row for row in page.rows if row.is_newest and row.is_mark]
+    deleted = [row for row in page.rows if row.is_newest and row.is_delete_marker]
     further = page.after
     if len(deleted) > ROWS_MAX:
         del deleted[ROWS_MAX:]
@@ -48,14 +48,14 @@ async def versions(visit: PageRequest) -> Response:
         is_locked=lock is not None,
         begins=prefix,
         deleted=deleted,
-        looked_at=len(page.rows),
+        scanned_count=len(page.rows),
         after=further,
     )
 
 
 async def change(visit: PageRequest) -> Response:
     """Enable or suspend versioning, or undelete or purge the selected objects."""
-    bucket, action = await bucket_of(visit), visit.place["action"]
+    bucket, action = await bucket_of(visit), visit.path_params["action"]
     if action in {"keep", "suspend"}:
         state = element("Status", "Enabled" if action == "keep" else "Suspended")
         await bucket.configure("versioning", element("VersioningConfiguration", state))
@@ -68,7 +68,7 @@ async def change(visit: PageRequest) -> Response:
         await delete_each(marks, lambda mark: _purge(bucket, mark))
     else:
         raise NotFound("NoPage", "Unknown action.")
-    return login.led(f"{bucket_url(bucket.name)}/versions")
+    return login.redirect(f"{bucket_url(bucket.name)}/versions")
 
 
 async def _undelete(bucket: Bucket, marks: list[str]) -> None:
@@ -76,20 +76,22 @@ async def _undelete(bucket: Bucket, marks: list[str]) -> None:
 
     async def remove(mark: str) -> None:
         version_id, _, name = mark.partition(" ")
-        await bucket.ask("DELETE", name, query={"versionId": version_id})
+        await bucket.request("DELETE", name, query={"versionId": version_id})
 
     await delete_each(marks, remove)
 
 
 async def _confirm_purge(visit: PageRequest, names: list[str]) -> Response:
-    more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    more = (
+        f", and {len(names) - CONFIRMED_NAMES_MAX} more" if len(names) > CONFIRMED_NAMES_MAX else ""
+    )
     return await confirm(
         visit,
         "Permanently delete all versions of "
         f"{'this object' if len(names) == 1 else f'these {len(names)} objects'}?",
-        f"This cannot be undone: {', '.join(names[:NAMED_MAX])}{more}.",
+        f"This cannot be undone: {', '.join(names[:CONFIRMED_NAMES_MAX])}{more}.",
         "Delete permanently",
-        f"{bucket_url(visit.place['bucket'])}/versions",
+        f"{bucket_url(visit.path_params['bucket'])}/versions",
     )
 
 
@@ -104,9 +106,9 @@ async def _purge(bucket: Bucket, mark: str) -> None:
     mark_id, _, name = mark.partition(" ")
 
     async def remove(version_id: str) -> None:
-        await bucket.ask("DELETE", name, query={"versionId": version_id})
+        await bucket.request("DELETE", name, query={"versionId": version_id})
 
-    while remaining := (await of_object(bucket, name)).rows:
+    while remaining := (await object_versions(bucket, name)).rows:
         if remaining[0].id != mark_id:
             raise Refused("Written", f"{name} is no longer deleted.")
         older = [row.id for row in remaining[1:]]
@@ -121,8 +123,8 @@ async def version(visit: PageRequest) -> Response:
     bucket, name, version_id = await bucket_of(visit), name_in(visit), _id_in(visit)
     about = {"versionId": version_id}
     head, owner, lock = await asyncio.gather(
-        bucket.ask("HEAD", name, query=about),
-        bucket.ask("GET", name, query={"acl": "", **about}),
+        bucket.request("HEAD", name, query=about),
+        bucket.request("GET", name, query={"acl": "", **about}),
         bucket.configuration("object-lock"),
     )
     headers, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
@@ -169,7 +171,7 @@ def object_url(bucket: str, name: str) -> str:
 async def act(visit: PageRequest) -> Response:
     """Restore or permanently delete a version, or set its retention or legal hold."""
     actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
-    action = actions.get(visit.place["action"])
+    action = actions.get(visit.path_params["action"])
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
     return await action(visit, name_in(visit), _id_in(visit))
@@ -179,12 +181,12 @@ async def _restore(visit: PageRequest, name: str, version_id: str) -> Response:
     """Copy a version to make it the latest. Nothing is deleted and no data is moved."""
     bucket = await bucket_of(visit)
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
-    await bucket.ask("PUT", name, query={"x-amz-copy-source": source})
-    return login.led(object_url(bucket.name, name))
+    await bucket.request("PUT", name, query={"x-amz-copy-source": source})
+    return login.redirect(object_url(bucket.name, name))
 
 
 async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
-    bucket_name = visit.place["bucket"]
+    bucket_name = visit.path_params["bucket"]
     if visit.field("sure") != "yes":
         return await confirm(
             visit,
@@ -195,15 +197,15 @@ async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
         )
     bucket = await bucket_of(visit)
     query = {"versionId": version_id, **(BYPASS if visit.field("bypass") else {})}
-    await bucket.ask("DELETE", name, query=query)
-    if (await of_object(bucket, name)).rows:
-        return login.led(object_url(bucket_name, name))
-    return login.led(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
+    await bucket.request("DELETE", name, query=query)
+    if (await object_versions(bucket, name)).rows:
+        return login.redirect(object_url(bucket_name, name))
+    return login.redirect(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
 
 
 async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
     """Retain a version until the end of a day, or clear retention if no day is given."""
-    bucket_name, mode, day = visit.place["bucket"], visit.field("mode"), visit.field("until")
+    bucket_name, mode, day = visit.path_params["bucket"], visit.field("mode"), visit.field("until")
     retention = element("Retention")
     if day:
         if mode == "COMPLIANCE" and visit.field("sure") != "yes":
@@ -219,12 +221,16 @@ async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
         retention = element("Retention", element("Mode", mode), until)
     bypass = BYPASS if visit.field("bypass") else {}
     query = {"retention": "", "versionId": version_id, **bypass}
-    await (await bucket_of(visit)).ask("PUT", name, query=query, body=retention.render().encode())
-    return login.led(version_url(bucket_name, name, version_id))
+    await (await bucket_of(visit)).request(
+        "PUT", name, query=query, body=retention.render().encode()
+    )
+    return login.redirect(version_url(bucket_name, name, version_id))
 
 
 async def _hold(visit: PageRequest, name: str, version_id: str) -> Response:
     legal_hold = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
     query = {"legal-hold": "", "versionId": version_id}
-    await (await bucket_of(visit)).ask("PUT", name, query=query, body=legal_hold.render().encode())
-    return login.led(version_url(visit.place["bucket"], name, version_id))
+    await (await bucket_of(visit)).request(
+        "PUT", name, query=query, body=legal_hold.render().encode()
+    )
+    return login.redirect(version_url(visit.path_params["bucket"], name, version_id))

@@ -20,8 +20,8 @@ SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
 ROWS_MAX = 100
 # The service's maximum history retention, regardless of the volume type.
-PAST_S_MAX = 30 * 86_400
-PASSING = {
+RECOVERY_WINDOW_S_MAX = 30 * 86_400
+TRANSIENT_STATES = {
     "creating",
     "reverting",
     "attaching",
@@ -36,7 +36,9 @@ PASSING = {
 async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Block Storage API and return the body, or raise RingstackError."""
     target = f"/volume/v3/{visit.session.project_id}{path}"
-    return raise_for_status(SERVICE, await visit.ask(method, target, body, headers=VERSION)).body
+    return raise_for_status(
+        SERVICE, await visit.call_api(method, target, body, headers=VERSION)
+    ).body
 
 
 async def volumes(visit: PageRequest, message: str = "") -> Response:
@@ -58,7 +60,9 @@ async def volumes(visit: PageRequest, message: str = "") -> Response:
         more=rows[-1]["id"] if "volumes_links" in listing else "",
         snapshots=snapshots["snapshots"],
         servers=servers,
-        passing=any(item["status"] in PASSING for item in (*rows, *snapshots["snapshots"])),
+        is_changing=any(
+            item["status"] in TRANSIENT_STATES for item in (*rows, *snapshots["snapshots"])
+        ),
         message=message,
     )
 
@@ -81,10 +85,10 @@ async def create_volume(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await volumes(visit, error.message)
-    return login.led(f"{PREFIX}/volumes")
+    return login.redirect(f"{PREFIX}/volumes")
 
 
-class Past(NamedTuple):
+class RecoveryWindow(NamedTuple):
     """Point-in-time recovery window from `begin` (ISO 8601, UTC) until now.
 
     `span_s` is its length in seconds.
@@ -94,7 +98,9 @@ class Past(NamedTuple):
     span_s: int
 
 
-def past_of(volume: dict[str, Any], types: list[dict[str, Any]], now_us: int) -> Past | None:
+def recovery_window(
+    volume: dict[str, Any], types: list[dict[str, Any]], now_us: int
+) -> RecoveryWindow | None:
     """Return the recovery window that a volume's type provides, or None.
 
     Volumes created from a snapshot, volume or image have no history.
@@ -115,15 +121,15 @@ def past_of(volume: dict[str, Any], types: list[dict[str, Any]], now_us: int) ->
     created_at = dt.datetime.fromisoformat(volume["created_at"]).replace(microsecond=0)
     begin = max(
         created_at + dt.timedelta(seconds=1),
-        now - dt.timedelta(seconds=min(int(window), PAST_S_MAX)),
+        now - dt.timedelta(seconds=min(int(window), RECOVERY_WINDOW_S_MAX)),
     )
     span_s = int((now - begin).total_seconds())
-    return Past(begin.isoformat(), span_s) if span_s > 0 else None
+    return RecoveryWindow(begin.isoformat(), span_s) if span_s > 0 else None
 
 
 async def volume(visit: PageRequest, message: str = "") -> Response:
     """Render a volume's attachments, snapshots and point-in-time recovery form."""
-    name = quote(visit.place["volume"], safe="")
+    name = quote(visit.path_params["volume"], safe="")
     body, snapshots, types, servers = await asyncio.gather(
         call_api(visit, "GET", f"/volumes/{name}"),
         call_api(visit, "GET", f"/snapshots/detail?volume_id={name}&limit={ROWS_MAX}"),
@@ -133,7 +139,7 @@ async def volume(visit: PageRequest, message: str = "") -> Response:
     volume_info = body["volume"]
     if volume_info["status"] == "in-use" and leaving_of(visit) == volume_info["id"]:
         volume_info["status"] = "detaching"
-    past = past_of(volume_info, types["volume_types"], visit.site.env.wall_us())
+    past = recovery_window(volume_info, types["volume_types"], visit.site.env.wall_us())
     marks = {}
     if past is not None:
         begin = dt.datetime.fromisoformat(past.begin)
@@ -154,7 +160,9 @@ async def volume(visit: PageRequest, message: str = "") -> Response:
         servers=servers,
         past=past,
         marks=marks,
-        passing=any(item["status"] in PASSING for item in (volume_info, *snapshots["snapshots"])),
+        is_changing=any(
+            item["status"] in TRANSIENT_STATES for item in (volume_info, *snapshots["snapshots"])
+        ),
         place=f"{PREFIX}/volume/{name}",
         message=message,
     )
@@ -163,23 +171,27 @@ async def volume(visit: PageRequest, message: str = "") -> Response:
 async def act(visit: PageRequest) -> Response:
     """Perform a volume action, showing any rejection on the volume's page."""
     try:
-        return login.led(await _done(visit))
+        return login.redirect(await _perform_action(visit))
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await volume(visit, error.message)
 
 
-async def _done(visit: PageRequest) -> str:
+async def _perform_action(visit: PageRequest) -> str:
     """Perform the requested action and return the redirect URL, or raise Refused."""
-    action, name = visit.place["action"], quote(visit.place["volume"], safe="")
+    action, name = visit.path_params["action"], quote(visit.path_params["volume"], safe="")
     volume_url = f"{PREFIX}/volume/{name}"
     if action in {"attach", "detach"}:
-        await _plug(visit, name, is_wanted=action == "attach")
+        await _attach_or_detach(visit, name, is_wanted=action == "attach")
         back = login.safe_redirect_target(visit.field("back") or volume_url)
-        return back if action == "attach" else f"{back}?{detaching(visit, visit.place['volume'])}"
+        return (
+            back
+            if action == "attach"
+            else f"{back}?{detaching(visit, visit.path_params['volume'])}"
+        )
     if action == "then":
-        await call_api(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
+        await call_api(visit, "POST", "/volumes", {"volume": _clone_request(visit)})
         return f"{PREFIX}/volumes"
     size, label = visit.field("size"), visit.field("name")
     bodies: dict[str, tuple[str, Any]] = {
@@ -187,7 +199,7 @@ async def _done(visit: PageRequest) -> str:
         "revert": ("revert", {"snapshot_id": visit.field("snapshot")}),
         "snapshot": (
             "snapshot",
-            {"volume_id": visit.place["volume"], "name": label, "force": True},
+            {"volume_id": visit.path_params["volume"], "name": label, "force": True},
         ),
     }
     if action not in bodies:
@@ -197,18 +209,18 @@ async def _done(visit: PageRequest) -> str:
     return volume_url
 
 
-async def _plug(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
+async def _attach_or_detach(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
     """Attach a volume to a server, or detach it."""
     top = f"{COMPUTE}/servers/{quote(visit.field('server'), safe='')}/os-volume_attachments"
     method, path, body = "DELETE", f"{top}/{name}", None
     if is_wanted:
         method, path = "POST", top
-        body = {"volumeAttachment": {"volumeId": visit.place["volume"]}}
-    reply = await visit.ask(method, path, body, headers=COMPUTE_VERSION)
+        body = {"volumeAttachment": {"volumeId": visit.path_params["volume"]}}
+    reply = await visit.call_api(method, path, body, headers=COMPUTE_VERSION)
     raise_for_status("The compute service", reply)
 
 
-def _as_it_was(visit: PageRequest) -> dict[str, Any]:
+def _clone_request(visit: PageRequest) -> dict[str, Any]:
     """Return the request for a clone at the selected time, or raise Refused."""
     try:
         begin = dt.datetime.fromisoformat(visit.field("begin"))
@@ -217,7 +229,7 @@ def _as_it_was(visit: PageRequest) -> dict[str, Any]:
         raise Refused("BadTime", "Select a restore time on the timeline.") from None
     return {
         "name": visit.field("name"),
-        "source_volid": visit.place["volume"],
+        "source_volid": visit.path_params["volume"],
         "metadata": {"ringstack:at": at},
     }
 
@@ -234,9 +246,9 @@ async def delete(visit: PageRequest) -> Response:
             for selected_id in chosen
         ]
         items = [(body[kind]["id"], body[kind]["name"] or body[kind]["id"]) for body in bodies]
-        return await show(visit, "sure.html", kind=kind, items=items, plural="volumes")
+        return await show(visit, "confirm-delete.html", kind=kind, items=items, plural="volumes")
     await delete_each(
         chosen,
         lambda selected_id: call_api(visit, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
     )
-    return login.led(f"{PREFIX}/volumes")
+    return login.redirect(f"{PREFIX}/volumes")

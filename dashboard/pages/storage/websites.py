@@ -61,7 +61,7 @@ async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
     if ".r:" in container.headers.get("x-container-read", ""):
         return True
     try:
-        status = parse((await bucket.ask("GET", query={"policyStatus": ""})).body)
+        status = parse((await bucket.request("GET", query={"policyStatus": ""})).body)
     except NotFound:
         return False
     return status.at("IsPublic").lower() == "true"
@@ -96,8 +96,13 @@ def _describe_cors_rule(rule: Element) -> tuple[str, str]:
 
 async def change(visit: PageRequest) -> Response:
     """Enable or disable the website, or add or remove CORS rules."""
-    actions = {"serve": _serve, "end": _end, "allow": _allow, "forbid": _forbid}
-    name = visit.place["action"]
+    actions = {
+        "serve": _serve,
+        "end": _disable_website,
+        "allow": _add_cors_rule,
+        "forbid": _remove_cors_rules,
+    }
+    name = visit.path_params["action"]
     if name not in actions:
         raise NotFound("NoPage", "Unknown action.")
     try:
@@ -106,7 +111,7 @@ async def change(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await website(visit, error.message, name)
-    return login.led(f"{bucket_url(visit.place['bucket'])}/website")
+    return login.redirect(f"{bucket_url(visit.path_params['bucket'])}/website")
 
 
 async def _serve(visit: PageRequest) -> None:
@@ -124,11 +129,11 @@ async def _serve(visit: PageRequest) -> None:
     await bucket.configure("website", element("WebsiteConfiguration", *parts))
 
 
-async def _end(visit: PageRequest) -> None:
+async def _disable_website(visit: PageRequest) -> None:
     await (await bucket_of(visit)).configure("website", None)
 
 
-async def _allow(visit: PageRequest) -> None:
+async def _add_cors_rule(visit: PageRequest) -> None:
     """Add a CORS rule for one origin."""
     bucket = await bucket_of(visit)
     cors = await bucket.configuration("cors")
@@ -144,7 +149,7 @@ async def _allow(visit: PageRequest) -> None:
     await bucket.configure("cors", element("CORSConfiguration", *existing_rules, rule))
 
 
-async def _forbid(visit: PageRequest) -> None:
+async def _remove_cors_rules(visit: PageRequest) -> None:
     """Remove the CORS rules whose displayed origins and methods were selected."""
     bucket = await bucket_of(visit)
     cors, ended = await bucket.configuration("cors"), set(visit.names("rule"))

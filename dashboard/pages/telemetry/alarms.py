@@ -24,12 +24,12 @@ TYPE = "gnocchi_resources_threshold"
 FIELDS = ("name", "server", "meter", "side", "threshold", "minutes", "url")
 METERS = {"cpu_util": "CPU utilization, %", "memory.usage": "Memory in use, MB"}
 SIDES = {"gt": "above", "lt": "below"}
-SIGNS = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
-WORDS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
+SEVERITIES = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
+STATE_LABELS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
 
 
 async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
 
 
 def _path(name: str) -> str:
@@ -75,9 +75,9 @@ async def alarms(visit: PageRequest, message: str = "") -> Response:
         servers=names,
         meters=METERS,
         sides=SIDES,
-        signs=SIGNS,
-        words=WORDS,
-        given=form_values,
+        severities=SEVERITIES,
+        words=STATE_LABELS,
+        submitted=form_values,
         message=message,
     )
 
@@ -92,10 +92,10 @@ async def create_alarm(visit: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await alarms(visit, error.message)
-    return login.led(f"{PREFIX}/alarms")
+    return login.redirect(f"{PREFIX}/alarms")
 
 
-def _happened(row: dict[str, Any]) -> str:
+def _describe_change(row: dict[str, Any]) -> str:
     """Describe an entry of an alarm's history."""
     detail = row["detail"]
     decoded = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
@@ -105,13 +105,13 @@ def _happened(row: dict[str, Any]) -> str:
         return f"Could not notify {decoded['action']}: {decoded['reason']}"
     if isinstance(decoded, dict) and "state" in decoded:
         reason = str(decoded.get("transition_reason") or "")
-        return f"{WORDS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")
+        return f"{STATE_LABELS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")
     return "changed"
 
 
 async def alarm(visit: PageRequest) -> Response:
     """Render an alarm's rule, state and history."""
-    path = _path(visit.place["alarm"])
+    path = _path(visit.path_params["alarm"])
     alarm_info, history = await asyncio.gather(
         _call_api(visit, "GET", path),
         _call_api(visit, "GET", f"{path}/history?limit={HISTORY_MAX}"),
@@ -121,11 +121,11 @@ async def alarm(visit: PageRequest) -> Response:
         "alarm.html",
         one=alarm_info,
         rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
-        history=[(row["timestamp"], _happened(row)) for row in history],
+        history=[(row["timestamp"], _describe_change(row)) for row in history],
         meters=METERS,
         sides=SIDES,
-        signs=SIGNS,
-        words=WORDS,
+        severities=SEVERITIES,
+        words=STATE_LABELS,
     )
 
 
@@ -135,6 +135,6 @@ async def delete(visit: PageRequest) -> Response:
     if chosen and visit.field("sure") != "yes":
         selected_alarms = [await _call_api(visit, "GET", _path(alarm_id)) for alarm_id in chosen]
         items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
-        return await show(visit, "sure.html", kind="alarm", items=items, plural="alarms")
+        return await show(visit, "confirm-delete.html", kind="alarm", items=items, plural="alarms")
     await delete_each(chosen, lambda alarm_id: _call_api(visit, "DELETE", _path(alarm_id)))
-    return login.led(f"{PREFIX}/alarms")
+    return login.redirect(f"{PREFIX}/alarms")

@@ -46,12 +46,13 @@ SPANS: Mapping[str, Span] = {
 class ChartSpec(NamedTuple):
     """Definition of a chart.
 
-    `lines` maps labels to meters, `told` formats a value, and a nonzero `top` fixes the scale.
+    `lines` maps labels to meters, `format_value` formats a value, and a nonzero `top` fixes the
+    scale.
     """
 
     title: str
     lines: Mapping[str, str]
-    told: Callable[[float], str]
+    format_value: Callable[[float], str]
     top: float = 0
 
 
@@ -67,7 +68,7 @@ def _speed(value: float) -> str:
     return f"{size(round(value))}/s"
 
 
-def _often(value: float) -> str:
+def _format_rate(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
@@ -80,7 +81,7 @@ KINDS = (
     DISKS,
     ChartSpec("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
 )
-OF_VOLUMES = (
+VOLUME_CHARTS = (
     DISKS._replace(title="Disk I/O"),
     ChartSpec("Size", {"total": "volume.size"}, "{:.0f} GB".format),
 )
@@ -90,8 +91,8 @@ TRAFFIC = ChartSpec(
     {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
     _speed,
 )
-REQUESTS = ChartSpec("Requests per minute", {"answered": f"{BUCKET}api.request"}, _often)
-OF_BUCKETS = (
+REQUESTS = ChartSpec("Requests per minute", {"answered": f"{BUCKET}api.request"}, _format_rate)
+BUCKET_CHARTS = (
     TRAFFIC,
     REQUESTS,
     ChartSpec("Size", {"total": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
@@ -171,7 +172,7 @@ def _time(visit: PageRequest) -> Time:
     return Time(span, end_s - span.seconds, end_s, max(MEASURED_S, span.seconds // STEPS))
 
 
-def drawn(
+def chart_context(
     kinds: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time: Time
 ) -> dict[str, Any]:
     """Return the template context with the charts that have data."""
@@ -180,7 +181,7 @@ def drawn(
             kind.title,
             [(name, points_by_meter.get(meter, [])) for name, meter in kind.lines.items()],
             (time.start_s, time.end_s, time.step_s),
-            kind.told,
+            kind.format_value,
             top=kind.top,
         )
         for kind in kinds
@@ -194,51 +195,58 @@ def drawn(
 
 async def server(visit: PageRequest) -> Response:
     """Render a server's charts for the last hour, day, week or month."""
-    server_id, time = quote(visit.place["server"], safe=""), _time(visit)
+    server_id, time = quote(visit.path_params["server"], safe=""), _time(visit)
     # Keep only characters that IDs contain.
     name = "".join(char for char in server_id if char.isalnum() or char == "-")
     reply, lines = await asyncio.gather(
-        visit.ask("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
+        visit.call_api("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
         _lines(visit, expression(name, time.step_s), time),
     )
     server_info = raise_for_status(COMPUTE, reply).body["server"]
     page_url = server_url(server_info["id"])
     return await show(
-        visit, "measurements.html", server=server_info, place=page_url, **drawn(KINDS, lines, time)
+        visit,
+        "measurements.html",
+        server=server_info,
+        place=page_url,
+        **chart_context(KINDS, lines, time),
     )
 
 
 async def volume(visit: PageRequest) -> Response:
     """Render a volume's charts for the last hour, day, week or month."""
-    name, time = quote(visit.place["volume"], safe=""), _time(visit)
+    name, time = quote(visit.path_params["volume"], safe=""), _time(visit)
     volume_info = (await volumes.call_api(visit, "GET", f"/volumes/{name}"))["volume"]
     lines = await _lines(visit, volume_expression(volume_info, time.step_s), time)
     return await show(
-        visit, "volume-measurements.html", volume=volume_info, **drawn(OF_VOLUMES, lines, time)
+        visit,
+        "volume-measurements.html",
+        volume=volume_info,
+        **chart_context(VOLUME_CHARTS, lines, time),
     )
 
 
 async def bucket(visit: PageRequest) -> Response:
     """Render a bucket's charts. A step with a size but no traffic sample counts as idle."""
-    name, time = visit.place["bucket"], _time(visit)
+    name, time = visit.path_params["bucket"], _time(visit)
     selector = _selector(f"{visit.session.project_id}_{name}")
     lines = await _lines(visit, bucket_expression(selector, time.step_s), time)
     if not lines:
         # Raise NotFound if the bucket does not exist.
-        await (await bucket_of(visit)).ask("HEAD")
+        await (await bucket_of(visit)).request("HEAD")
     for meter in REQUESTS.lines.values():
         lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
     idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
     for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
-    charts = drawn(OF_BUCKETS, lines, time)
+    charts = chart_context(BUCKET_CHARTS, lines, time)
     return await show(visit, "bucket-measurements.html", bucket=name, selector=selector, **charts)
 
 
 async def _lines(visit: PageRequest, query: str, time: Time) -> dict[str, list[Point]]:
     """Run a range query and return the finite points by meter."""
     params = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
-    reply = await visit.ask("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
+    reply = await visit.call_api("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
     data: Any = raise_for_status(SERVICE, reply).body["data"]
     return {
         series["metric"].get("counter", ""): [

@@ -81,7 +81,7 @@ async def usage(visit: PageRequest) -> Response:
     page: Any = {"next": ""}
     for _ in range(PAGES_MAX):
         path = f"/metric/v1/usage?{urlencode(params | {'marker': page['next']})}"
-        page = raise_for_status(SERVICE, await visit.ask("GET", path)).body
+        page = raise_for_status(SERVICE, await visit.call_api("GET", path)).body
         items += page["usage"]
         if page["next"] is None:
             break
@@ -90,7 +90,7 @@ async def usage(visit: PageRequest) -> Response:
         visit,
         "usage.html",
         lines=lines,
-        whole=sum((line.cost for line in lines), Decimal()),
+        total_cost=sum((line.cost for line in lines), Decimal()),
         currency=page["currency"] or "",
         more=page["next"] is not None,
         month=start,
