@@ -24,7 +24,7 @@ CALCULATIONS: dict[str, Calculation] = {
     "metric.measures": queries.measures,
     "metric.aggregates": queries.aggregates,
     "metric.history": queries.history,
-    "metric.search": queries.searched,
+    "metric.search": queries.search_values,
     "samples.newest": samples.newest,
     "samples.statistics": samples.statistics,
 }

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 import msgspec
 
 # Per daemon. Each calculation may hold READ_POINTS_MAX points in memory.
-CALCULATED_AT_ONCE = 4
+CONCURRENT_CALCULATIONS = 4
 
 
 class Incoming(msgspec.Struct, array_like=True, frozen=True):
@@ -54,7 +54,7 @@ class Measures(Protocol):
         """
         ...
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
+    async def delete(self, metric_ids: Sequence[str]) -> None:
         """Delete all points of deleted metrics, or raise Unavailable."""
         ...
 

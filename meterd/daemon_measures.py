@@ -19,11 +19,11 @@ from core.rpc.link import Link
 from core.rpc.wire_error import Failure, error_of
 from core.sql.fair_lock import ASKER
 from meterd import wire
-from meterd.contract import CALCULATED_AT_ONCE, Batch, SignedBatch
+from meterd.contract import CONCURRENT_CALCULATIONS, Batch, SignedBatch
 
 CALL_S = 70.0  # Longer than the daemon's own timeout.
 CONNECT_S = 5.0
-OWN_MAX = CALCULATED_AT_ONCE // 2  # Concurrent calculations per project.
+PER_PROJECT_MAX = CONCURRENT_CALCULATIONS // 2  # Concurrent calculations per project.
 
 
 class DaemonMeasures:
@@ -31,7 +31,7 @@ class DaemonMeasures:
 
     def __init__(self, env: Env, address: str, key: bytes) -> None:
         self._link = Link(env, address, key)
-        self._places: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._tickets = itertools.count(1)
         self._answers: set[asyncio.Task[Any]] = set()
 
@@ -43,24 +43,24 @@ class DaemonMeasures:
         for body in wire.bodies(batch):
             await self._call(wire.WRITE, body)
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
-        await self._call(wire.FORGET, wire.encode(list(metric_ids)))
+    async def delete(self, metric_ids: Sequence[str]) -> None:
+        await self._call(wire.DELETE, wire.encode(list(metric_ids)))
 
     async def store_signed(self, batch: SignedBatch) -> None:
-        await self._call(wire.KEEP_SIGNED, wire.encode(batch))
+        await self._call(wire.STORE_SIGNED, wire.encode(batch))
 
     async def metric_ids(self, after: str = "", limit: int = 1000) -> list[str]:
         ids: list[str] = await self._call(wire.METRIC_IDS, wire.encode(wire.Page(after, limit)))
         return ids
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """Run a calculation in the daemon, with at most `OWN_MAX` per project at a time.
+        """Run a calculation in the daemon, with at most `PER_PROJECT_MAX` per project at a time.
 
         A cancelled calculation holds its slot until it has stopped.
         """
         requester, ticket = ASKER.get(), next(self._tickets)
         body = wire.encode(wire.Request(name, request, requester, ticket))
-        project_slots = self._places.setdefault(requester, asyncio.Semaphore(OWN_MAX))
+        project_slots = self._slots.setdefault(requester, asyncio.Semaphore(PER_PROJECT_MAX))
         await self._connect()
         await project_slots.acquire()
         call_task = asyncio.create_task(self._call(wire.CALCULATE, body))
@@ -77,7 +77,7 @@ class DaemonMeasures:
         try:
             return await asyncio.shield(call_task)
         except asyncio.CancelledError:
-            self._link.tell(wire.GIVE_UP, 0, b"", wire.encode(ticket))
+            self._link.tell(wire.CANCEL, 0, b"", wire.encode(ticket))
             raise
 
     async def _connect(self) -> None:
@@ -92,21 +92,21 @@ class DaemonMeasures:
         try:
             async with asyncio.timeout(CALL_S):
                 await self._connect()
-                rest, piece = await self._piece(operation, body)
+                rest, piece = await self._exchange_frame(operation, body)
                 pieces = [piece]
                 while rest:
-                    rest, piece = await self._piece(wire.REST, wire.encode(rest))
+                    rest, piece = await self._exchange_frame(wire.CONTINUE, wire.encode(rest))
                     pieces.append(piece)
         except TimeoutError:
             raise Unavailable("NoAnswer", "the meter daemon did not respond in time") from None
         return msgspec.msgpack.decode(pieces[0] if len(pieces) == 1 else b"".join(pieces))
 
-    async def _piece(self, operation: int, body: bytes) -> tuple[int, bytes]:
+    async def _exchange_frame(self, operation: int, body: bytes) -> tuple[int, bytes]:
         """Exchange one frame; return the continuation number (0 if none) and the chunk."""
         frame = await self._link.ask(operation, 0, b"", body)
         if frame.status == wire.FAILED:
             raise error_of(msgspec.msgpack.decode(frame.head, type=Failure))
-        if frame.status == wire.BAD:
+        if frame.status == wire.MALFORMED:
             raise Refused("BadCall", "the meter daemon rejected the request as malformed")
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", "the meter daemon failed to process the request")

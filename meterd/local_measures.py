@@ -25,10 +25,10 @@ class MemorySigned:
     """In-memory store of signed batches, for tests."""
 
     def __init__(self) -> None:
-        self.kept: dict[tuple[str, int], SignedBatch] = {}
+        self.batches: dict[tuple[str, int], SignedBatch] = {}
 
     async def store(self, batch: SignedBatch) -> None:
-        self.kept[batch.host, batch.number] = batch
+        self.batches[batch.host, batch.number] = batch
 
 
 class InProcessMeasures:
@@ -40,8 +40,8 @@ class InProcessMeasures:
     async def write(self, batch: Batch) -> None:
         await self.points.write(batch)
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
-        await self.points.forget(metric_ids)
+    async def delete(self, metric_ids: Sequence[str]) -> None:
+        await self.points.delete(metric_ids)
 
     async def store_signed(self, batch: SignedBatch) -> None:
         await self.signed.store(batch)
@@ -62,8 +62,8 @@ class LocalMeasures(InProcessMeasures):
         super().__init__(points, MemorySigned())
 
     async def calculate(self, name: str, request: Any) -> Any:
-        return _sent(await super().calculate(name, _sent(request)))
+        return _round_trip(await super().calculate(name, _round_trip(request)))
 
 
-def _sent(data: Any) -> Any:
+def _round_trip(data: Any) -> Any:
     return msgspec.msgpack.decode(msgspec.msgpack.encode(data))

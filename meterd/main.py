@@ -55,14 +55,14 @@ class LazyPointStore:
 
     async def store(self) -> None:
         """Run the store's background maintenance forever, once the store is in use."""
-        if not await self._are_there():
+        if not await self._has_points():
             await self._opened.wait()
         self.open()
         assert self._points is not None
         assert self._signed is not None
-        await asyncio.gather(self._points.upkeep.run(), self._signed.run())
+        await asyncio.gather(self._points.compactor.run(), self._signed.run())
 
-    async def _are_there(self) -> bool:
+    async def _has_points(self) -> bool:
         """Return True if points already exist.
 
         The store is then opened early, so that the first caller does not wait for its log to be
@@ -73,7 +73,7 @@ class LazyPointStore:
         except Unavailable:
             return False
 
-    def figures(self) -> dict[str, float]:
+    def gauges(self) -> dict[str, float]:
         """Return the daemon's gauges for the metrics endpoint."""
         return {"meter_recent_points": self._points.recent_points if self._points else 0}
 
@@ -87,7 +87,7 @@ async def serve(data: Path) -> None:
     calls = Calls(env, installation.secrets().cluster_key, point_store.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
-    metrics_port = await daemon.serve_metrics(Metrics(point_store.figures))
+    metrics_port = await daemon.serve_metrics(Metrics(point_store.gauges))
     daemon.report_ready({"metrics": metrics_port})
     keeping = asyncio.create_task(point_store.store())
     stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))

@@ -26,7 +26,7 @@ class Series(NamedTuple):
     values: NDArray[np.float64]
 
 
-NOTHING = Series(np.empty(0, np.int64), np.empty(0, np.float64))
+EMPTY_SERIES = Series(np.empty(0, np.int64), np.empty(0, np.float64))
 
 
 class Points(Protocol):
@@ -49,7 +49,7 @@ class Points(Protocol):
         """Return the timestamp of the last point of each metric that has points."""
         ...
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
+    async def delete(self, metric_ids: Sequence[str]) -> None:
         """Delete all points of the given metrics."""
         ...
 
@@ -61,7 +61,7 @@ class Points(Protocol):
 def series_of(incoming: Incoming) -> Series:
     """Sort incoming points into a series. For duplicate timestamps, the last point wins."""
     return merged(
-        NOTHING,
+        EMPTY_SERIES,
         np.array(incoming.timestamps, np.int64),
         np.array(incoming.values, np.float64),
     )
@@ -74,7 +74,7 @@ def merged(old: Series, timestamps: NDArray[np.int64], values: NDArray[np.float6
     """
     all_timestamps = np.concatenate((old.timestamps, timestamps))
     if len(all_timestamps) == 0:
-        return NOTHING
+        return EMPTY_SERIES
     order = np.argsort(all_timestamps, kind="stable")  # Equal timestamps keep their arrival order.
     ordered = all_timestamps[order]
     last = np.append(ordered[1:] != ordered[:-1], True)
@@ -97,7 +97,7 @@ class MemoryPoints:
         for metric_id, incoming in batch.items():
             new = series_of(incoming)
             if len(new.timestamps):
-                stored = self._series.get(metric_id, NOTHING)
+                stored = self._series.get(metric_id, EMPTY_SERIES)
                 self._series[metric_id] = merged(stored, new.timestamps, new.values)
 
     async def read(
@@ -105,7 +105,7 @@ class MemoryPoints:
     ) -> dict[str, Series]:
         series_by_id = {}
         for metric_id in metric_ids:
-            part = between(self._series.get(metric_id, NOTHING), start_ns, stop_ns)
+            part = between(self._series.get(metric_id, EMPTY_SERIES), start_ns, stop_ns)
             if len(part.timestamps):
                 series_by_id[metric_id] = part
         return series_by_id
@@ -117,7 +117,7 @@ class MemoryPoints:
             if metric_id in self._series
         }
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
+    async def delete(self, metric_ids: Sequence[str]) -> None:
         for metric_id in metric_ids:
             self._series.pop(metric_id, None)
 

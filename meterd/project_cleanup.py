@@ -19,13 +19,13 @@ from core.sql.database import Changes, Connection, after_commit
 from core.sql.rows import Row
 from meterd import tables
 from meterd.alarms import alarms
-from meterd.alarms.notifier import JOBS, nothing
+from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.metrics import metrics, resources
 from meterd.service import Service
 
 KIND = "project.forget"
-ALARMS_AT_ONCE = 10  # Alarms deleted per transaction, each with its history.
-AT_ONCE = 200
+ALARM_BATCH_SIZE = 10  # Alarms deleted per transaction, each with its history.
+BATCH_SIZE = 200
 RESOURCES, METRICS, SERIES = tables.resource, tables.metric, tables.series
 
 
@@ -51,17 +51,17 @@ async def _silence(service: Service, db: Connection, project_id: str) -> None:
     after_commit(db, "alarms", service.wake)
 
 
-async def forget(service: Service, row: Row) -> Finish:
+async def purge_project(service: Service, row: Row) -> Finish:
     """Delete the telemetry data of a project, one batch per transaction."""
     while True:
         async with service.database.write() as db:
-            lost = await _remove_some(db, row["subject_id"])
+            lost = await _delete_batch(db, row["subject_id"])
         if lost is None:
-            return nothing
-        await metrics.forget(service, lost)
+            return finish_unchanged
+        await metrics.delete_points(service, lost)
 
 
-async def _remove_some(db: Connection, project_id: str) -> list[str] | None:
+async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
     """Delete one batch of a project's data.
 
     Data that the project measured for other projects belongs to those projects and is kept.
@@ -77,14 +77,16 @@ async def _remove_some(db: Connection, project_id: str) -> list[str] | None:
         return list(result.scalars())
 
     if names := await select_ids(
-        alarms.TABLE, ALARMS_AT_ONCE, alarms.TABLE.c.project_id == project_id
+        alarms.TABLE, ALARM_BATCH_SIZE, alarms.TABLE.c.project_id == project_id
     ):
         for name in names:
             await alarms.remove(db, name)
         return []
     is_own = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
     created_by_project = RESOURCES.c.creator_project_id == project_id
-    if names := await select_ids(RESOURCES, AT_ONCE, resources.CURRENT, created_by_project, is_own):
+    if names := await select_ids(
+        RESOURCES, BATCH_SIZE, resources.CURRENT, created_by_project, is_own
+    ):
         return await resources.delete(db, names)
     of_others = sa.exists().where(
         RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~is_own
@@ -93,10 +95,10 @@ async def _remove_some(db: Connection, project_id: str) -> list[str] | None:
         (METRICS, (METRICS.c.creator_project_id == project_id) & ~of_others),
         (SERIES, SERIES.c.project_id == project_id),
     ):
-        if names := await select_ids(table, AT_ONCE, is_owned):
+        if names := await select_ids(table, BATCH_SIZE, is_owned):
             await rows.delete(db, table, table.c.id.in_(names))
             return names
     return None
 
 
-HANDLER: JobHandler[Service] = JobHandler(forget)
+HANDLER: JobHandler[Service] = JobHandler(purge_project)

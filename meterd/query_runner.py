@@ -21,19 +21,19 @@ class Searches:
     """
 
     def __init__(self, most_s: float = SEARCH_S) -> None:
-        self.most_s = most_s
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.timeout_s = most_s
+        self._project_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     @contextlib.asynccontextmanager
     async def read(self, database: Database) -> AsyncIterator[Connection]:
         """Open a read snapshot for one search.
 
         Raises:
-            Unavailable: Waiting and searching together take longer than `most_s` seconds.
+            Unavailable: Waiting and searching together take longer than `timeout_s` seconds.
         """
-        turn = self._turns.setdefault(ASKER.get(), asyncio.Lock())
+        turn = self._project_locks.setdefault(ASKER.get(), asyncio.Lock())
         try:
-            async with asyncio.timeout(self.most_s), turn, database.read() as db:
+            async with asyncio.timeout(self.timeout_s), turn, database.read() as db:
                 yield db
         except TimeoutError:
             message = "The search timed out: use fewer conditions or request fewer results."

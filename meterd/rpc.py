@@ -18,12 +18,12 @@ from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.wire_error import failure_of
 from core.sql.fair_lock import ASKER, FairLock
 from meterd import wire
-from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures, SignedBatch
+from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures, SignedBatch
 
 log = logging.getLogger("ringstack.meter")
 
 CALL_S = 60.0
-REST_S = 30.0  # How long the remainder of a long reply is kept.
+CONTINUATION_TTL_S = 30.0  # How long the remainder of a long reply is kept.
 Verb = Callable[[Any], Awaitable[Any]]
 
 
@@ -38,27 +38,27 @@ class Calls:
         self._opened = opened
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = itertools.count(1)
-        self._rests: dict[int, memoryview] = {}
-        self._places = FairLock(CALCULATED_AT_ONCE)
+        self._continuations: dict[int, memoryview] = {}
+        self._slots = FairLock(CONCURRENT_CALCULATIONS)
         # Keyed by connection and ticket.
         self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}
         self._verbs: Mapping[int, tuple[Any, Verb]] = {
             wire.WRITE: (dict[str, Incoming], lambda batch: opened().write(batch)),
-            wire.FORGET: (list[str], lambda metric_ids: opened().forget(metric_ids)),
-            wire.KEEP_SIGNED: (SignedBatch, lambda batch: opened().store_signed(batch)),
+            wire.DELETE: (list[str], lambda metric_ids: opened().delete(metric_ids)),
+            wire.STORE_SIGNED: (SignedBatch, lambda batch: opened().store_signed(batch)),
             wire.METRIC_IDS: (wire.Page, lambda page: opened().metric_ids(page.after, page.limit)),
             wire.CALCULATE: (wire.Request, self._calculate),
         }
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
         """Start a task that replies to one frame."""
-        task = asyncio.get_running_loop().create_task(self._answer(connection, call))
+        task = asyncio.get_running_loop().create_task(self._dispatch(connection, call))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _calculate(self, call: wire.Request) -> Any:
-        ASKER.set(call.asker)
-        async with self._places:
+        ASKER.set(call.requester)
+        async with self._slots:
             return await self._opened().calculate(call.name, call.request)
 
     def _cancel_calculation(self, connection: ServerConnection, ticket: int) -> None:
@@ -67,13 +67,13 @@ class Calls:
         if deadline is not None and not deadline.expired():
             deadline.reschedule(0)
 
-    async def _answer(self, connection: ServerConnection, call: Frame) -> None:
+    async def _dispatch(self, connection: ServerConnection, call: Frame) -> None:
         try:
-            if call.operation == wire.REST:
+            if call.operation == wire.CONTINUE:
                 number = msgspec.msgpack.decode(call.body, type=int)
-                self._reply(connection, call, self._rests.pop(number, None))
+                self._reply(connection, call, self._continuations.pop(number, None))
                 return
-            if call.operation == wire.GIVE_UP:
+            if call.operation == wire.CANCEL:
                 self._cancel_calculation(connection, msgspec.msgpack.decode(call.body, type=int))
                 connection.reply(call, wire.OK)
                 return
@@ -81,19 +81,19 @@ class Calls:
             argument = msgspec.msgpack.decode(call.body, type=kind)
         except (KeyError, msgspec.MsgspecError) as error:
             log.warning("rejected a malformed call: %s", error)
-            connection.reply(call, wire.BAD)
+            connection.reply(call, wire.MALFORMED)
             return
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
             async with asyncio.timeout(CALL_S) as self._deadlines[ticket]:
                 reply = msgspec.msgpack.encode(await verb(argument))
         except RingstackError as error:
-            self._refuse(connection, call, error)
+            self._reply_error(connection, call, error)
         except TimeoutError:
-            self._refuse(connection, call, Unavailable("TooSlow", "the request timed out"))
+            self._reply_error(connection, call, Unavailable("TooSlow", "the request timed out"))
         except Exception:
             log.exception("a call failed")
-            self._refuse(
+            self._reply_error(
                 connection, call, Unavailable("Failed", "internal error in the meter daemon")
             )
         else:
@@ -102,23 +102,25 @@ class Calls:
             self._deadlines.pop(ticket, None)
 
     @staticmethod
-    def _refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
+    def _reply_error(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
         connection.reply(call, wire.FAILED, msgspec.msgpack.encode(failure_of(error)))
 
     def _reply(self, connection: ServerConnection, call: Frame, reply: memoryview | None) -> None:
-        """Send one frame of a reply and keep the remainder for `REST_S` seconds.
+        """Send one frame of a reply and keep the remainder for `CONTINUATION_TTL_S` seconds.
 
         None means that the requested remainder is no longer available.
         """
         if reply is None:
-            self._refuse(
+            self._reply_error(
                 connection, call, Unavailable("Gone", "the remainder of the response has expired")
             )
             return
         number = 0
         if len(reply) > FRAME_BYTES_MAX:
             number = next(self._numbers)
-            self._rests[number] = reply[FRAME_BYTES_MAX:]
-            asyncio.get_running_loop().call_later(REST_S, self._rests.pop, number, None)
+            self._continuations[number] = reply[FRAME_BYTES_MAX:]
+            asyncio.get_running_loop().call_later(
+                CONTINUATION_TTL_S, self._continuations.pop, number, None
+            )
         head = msgspec.msgpack.encode(number)
         connection.reply(call, wire.OK, head, reply[:FRAME_BYTES_MAX])

@@ -18,12 +18,12 @@ from meterd.contract import Batch, Incoming
 
 # Operation codes.
 WRITE = 112
-FORGET = 113
+DELETE = 113
 METRIC_IDS = 114
 CALCULATE = 115
-REST = 116
-KEEP_SIGNED = 117
-GIVE_UP = (
+CONTINUE = 116
+STORE_SIGNED = 117
+CANCEL = (
     # Cancels a calculation by its ticket. The calculation replies with a failure once it has
     # stopped.
     118
@@ -32,7 +32,7 @@ GIVE_UP = (
 # Reply status codes.
 OK = 0
 FAILED = 6
-BAD = 7  # The call is malformed.
+MALFORMED = 7  # The call is malformed.
 
 # About 55,000 points, which take four times as much memory as Python objects.
 WRITE_BYTES_MAX = MIB
@@ -53,7 +53,7 @@ class Request(msgspec.Struct, array_like=True, frozen=True):
 
     name: str
     request: Any
-    asker: str
+    requester: str
     ticket: int
 
 

@@ -19,7 +19,7 @@ from core.errors import RingstackError, Unavailable
 from core.installation import Installation
 from core.rpc.service_client import ServiceLink
 from core.runtime.daemon_state import DaemonState
-from meterd.prometheus.scrape import Measured, Scrape, measured
+from meterd.prometheus.scrape import Scrape, ScrapedSample, parse_exposition
 
 log = logging.getLogger("ringstack.noded")
 
@@ -39,21 +39,21 @@ async def exposition(port: int) -> str:
     return reply.body.decode("utf-8", "replace")
 
 
-async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[Measured]:
+async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[ScrapedSample]:
     """Return the samples of all processes, plus each one's `up` and restart count."""
-    samples: list[Measured] = []
+    samples: list[ScrapedSample] = []
     for state in states:
         labels = {"node": node, "process": state.name}
         up = float(state.ready)
         if METRICS in state.ports:
             try:
-                samples += measured(await read(state.ports[METRICS]), labels)
+                samples += parse_exposition(await read(state.ports[METRICS]), labels)
             except (RingstackError, ValueError) as error:
                 log.info("failed to scrape metrics from %s: %s", state.name, error)
                 up = 0.0
-        samples.append(Measured({"__name__": "up", **labels}, up))
+        samples.append(ScrapedSample({"__name__": "up", **labels}, up))
         restarts = {"__name__": "ringstack_process_restarts_total", **labels}
-        samples.append(Measured(restarts, float(state.restarts)))
+        samples.append(ScrapedSample(restarts, float(state.restarts)))
     return samples
 
 

@@ -39,10 +39,10 @@ WORDS = {  # Labels for frame types; other types are shown by number.
         services.CALL: "ask a service",
         services.HOST: "ask a host",
         meters.WRITE: "keep points",
-        meters.FORGET: "forget points",
+        meters.DELETE: "forget points",
         meters.METRIC_IDS: "list metrics",
         meters.CALCULATE: "calculate from points",
-        meters.REST: "calculate from points",
+        meters.CONTINUE: "calculate from points",
     }.items()
 }
 

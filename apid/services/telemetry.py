@@ -15,7 +15,7 @@ from core.api.app import App
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
-from meterd.accounting.record import Record
+from meterd.accounting.record import UsageRecorder
 from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
@@ -66,7 +66,7 @@ async def open_meters(
         account_of=remote.account_of,
     )
     await metrics.prepare(service)
-    record = Record(service)
+    record = UsageRecorder(service)
     record.subscribe()
     events.subscribe(service)
     by_token = partial(authenticator, authority)
@@ -81,9 +81,9 @@ async def open_meters(
         ),
         service,
         (
-            Pollsters(service).run_for_ever,
-            record.run_for_ever,
-            Evaluator(service).run_for_ever,
+            Pollsters(service).run_forever,
+            record.run_forever,
+            Evaluator(service).run_forever,
             events.worker_of(service).run_for_ever,
         ),
     )

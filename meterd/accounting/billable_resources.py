@@ -20,10 +20,10 @@ from imaged.states import READABLE
 from imaged.tables.image import image
 from networkd.tables.router import floatingip
 
-AT_ONCE = 500
+BATCH_SIZE = 500
 
 
-class Holding(NamedTuple):
+class BillableState(NamedTuple):
     """Billable state of one resource.
 
     `product` is the name of its flavor or volume type. `quantity` is GiB for volumes and snapshots,
@@ -38,31 +38,35 @@ class Holding(NamedTuple):
     since_us: int
 
     @property
-    def facts(self) -> Row:
+    def billable_fields(self) -> Row:
         """The fields whose change starts a new usage row."""
         names = "project_id", "product", "quantity", "details"
         return {name: getattr(self, name) for name in names}
 
 
-def _server(row: Row) -> Holding:
+def _server(row: Row) -> BillableState:
     flavor = row["flavor"]
     sizes = {name: flavor[name] for name in ("vcpus", "ram_mb", "disk_gb")}
-    return Holding(row["name"], row["project_id"], flavor["name"], 1, sizes, row["launched_us"])
+    return BillableState(
+        row["name"], row["project_id"], flavor["name"], 1, sizes, row["launched_us"]
+    )
 
 
-def _volume(row: Row) -> Holding:
+def _volume(row: Row) -> BillableState:
     product = row["type_name"] or ""
     name, owner = row["name"] or "", row["project_id"]
-    return Holding(name, owner, product, row["size"], {}, row["created_us"])
+    return BillableState(name, owner, product, row["size"], {}, row["created_us"])
 
 
-def _image(row: Row) -> Holding:
+def _image(row: Row) -> BillableState:
     name, owner = row["name"] or "", row["owner"] or ""
-    return Holding(name, owner, "", row["size"] or 0, {}, row["created_us"])
+    return BillableState(name, owner, "", row["size"] or 0, {}, row["created_us"])
 
 
-def _floating_ip(row: Row) -> Holding:
-    return Holding(row["floating_ip_address"], row["project_id"], "", 1, {}, row["created_us"])
+def _floating_ip(row: Row) -> BillableState:
+    return BillableState(
+        row["floating_ip_address"], row["project_id"], "", 1, {}, row["created_us"]
+    )
 
 
 def _with_type(table: sa.Table) -> sa.Select[Any]:
@@ -81,7 +85,7 @@ RUNNING = (
     server.c.launched_us.is_not(None),
     server.c.vm_state != states.OFFLOADED,
 )
-Kind = tuple[sa.Table, sa.Select[Any], Callable[[Row], Holding]]
+Kind = tuple[sa.Table, sa.Select[Any], Callable[[Row], BillableState]]
 KINDS: Mapping[str, Kind] = {
     "server": (server, sa.select(server).where(*RUNNING), _server),
     "volume": (volume, _with_type(volume).where(volume.c.placed), _volume),
@@ -93,14 +97,14 @@ KINDS: Mapping[str, Kind] = {
 
 async def billable_resources(
     db: Connection, kind: str, names: Collection[str] | None = None
-) -> dict[str, Holding]:
+) -> dict[str, BillableState]:
     """Return billable resources of one type by ID, limited to `names` if given."""
     table, statement, read = KINDS[kind]
     if names is None:
         return {row["id"]: read(row) for row in await rows.fetch_all(db, statement)}
-    holdings: dict[str, Holding] = {}
+    holdings: dict[str, BillableState] = {}
     ordered = sorted(names)
-    for at in range(0, len(ordered), AT_ONCE):
-        batch_query = statement.where(table.c.id.in_(ordered[at : at + AT_ONCE]))
+    for at in range(0, len(ordered), BATCH_SIZE):
+        batch_query = statement.where(table.c.id.in_(ordered[at : at + BATCH_SIZE]))
         holdings |= {row["id"]: read(row) for row in await rows.fetch_all(db, batch_query)}
     return holdings

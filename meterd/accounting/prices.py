@@ -29,7 +29,7 @@ from core.errors import Refused
 from core.sql.rows import Row
 from meterd.accounting.billable_resources import KINDS
 from meterd.collection.yaml_lines import read
-from meterd.metrics.fault import wrong_value
+from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Path as Place
 from meterd.metrics.validators import fields, listed, mapping, text
 
@@ -56,7 +56,7 @@ class PriceList(NamedTuple):
     start_us: int
     prices: Mapping[str, Mapping[str, Fraction]]
 
-    def of(self, kind: str, product: str) -> Fraction | None:
+    def unit_price(self, kind: str, product: str) -> Fraction | None:
         """Return the hourly price of one unit, or None if no price is configured."""
         product_prices = self.prices.get(kind, {})
         return product_prices.get(product, product_prices.get(ANY))
@@ -78,13 +78,13 @@ class Charge(NamedTuple):
     cost: Fraction
 
 
-NOTHING = Prices("", ())
+NO_PRICES = Prices("", ())
 
 
 def _price(value: Any, path: Place = ()) -> Fraction:
     """Parse a price exactly. `_Loader` leaves numbers as strings."""
     if not isinstance(value, str) or not PRICE.fullmatch(value):
-        raise wrong_value("expected a price", path)
+        raise invalid_value("expected a price", path)
     return Fraction(value)
 
 
@@ -102,7 +102,7 @@ def _date(value: Any, path: Place = ()) -> int:
     try:
         parsed = dt.datetime.fromisoformat(value if isinstance(value, str) else "")
     except ValueError:
-        raise wrong_value("expected a date", path) from None
+        raise invalid_value("expected a date", path) from None
     if parsed.tzinfo is None:
         parsed = parsed.replace(tzinfo=dt.UTC)
     return (parsed - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)) // dt.timedelta(microseconds=1)
@@ -152,11 +152,11 @@ def load(directory: Path | None) -> Prices:
     try:
         written = "" if directory is None else (directory / FILE).read_text("utf-8")
     except FileNotFoundError:
-        return NOTHING
+        return NO_PRICES
     except (OSError, UnicodeDecodeError) as error:
         raise Refused("BadPrices", f"{FILE}: {error}") from None
     try:
-        return prices_of(written) if written else NOTHING
+        return prices_of(written) if written else NO_PRICES
     except Refused as error:
         raise Refused("BadPrices", f"{FILE}, {error.message}") from None
 
@@ -177,7 +177,7 @@ def charges(row: Row, start_us: int, end_us: int, prices: Prices) -> list[Charge
             (price_list for price_list in reversed(prices.lists) if price_list.start_us <= first),
             None,
         )
-        price = None if now is None else now.of(row["kind"], row["product"])
+        price = None if now is None else now.unit_price(row["kind"], row["product"])
         units = Fraction((last - first) * row["quantity"], HOUR_US * UNITS[row["kind"]][1])
         period_charges.append(Charge(first, last, price, units * (price or 0)))
     return period_charges

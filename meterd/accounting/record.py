@@ -16,7 +16,12 @@ from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.sql.rows import Row
-from meterd.accounting.billable_resources import AT_ONCE, KINDS, Holding, billable_resources
+from meterd.accounting.billable_resources import (
+    BATCH_SIZE,
+    KINDS,
+    BillableState,
+    billable_resources,
+)
 from meterd.collection import periodic_lease
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
@@ -25,14 +30,14 @@ from meterd.tables.usage import usage
 log = logging.getLogger("ringstack.usage")
 
 CHECK_EVERY_S = 3600
-LOOK_EVERY_S = 60.0
+POLL_INTERVAL_S = 60.0
 NAME_CHARS = 255
 FILLED = frozenset(
     {"image"}
 )  # Billing starts when the content arrives, which may be long after creation.
 
 
-class Record:
+class UsageRecorder:
     """Recorder that keeps the usage table up to date. Call `subscribe` first."""
 
     def __init__(self, service: Service) -> None:
@@ -41,9 +46,9 @@ class Record:
 
     def subscribe(self) -> None:
         """Register the recorder as an accounting hook for all write transactions."""
-        self._database.accounts.append(self.look)
+        self._database.accounts.append(self.record_changes)
 
-    async def look(self, db: Connection, changes: Changes) -> None:
+    async def record_changes(self, db: Connection, changes: Changes) -> None:
         """Update the usage rows of changed resources. If this fails, `check` repairs it."""
         for kind in sorted(changes.keys() & KINDS.keys()):
             await self._write(db, kind, changes[kind], begins_now=kind in FILLED)
@@ -61,7 +66,7 @@ class Record:
             before.setdefault(row["resource_id"], []).append(row)
         for name in sorted(names):
             holding = now.get(name)
-            if _is_so(open_rows.get(name), holding):
+            if _is_current(open_rows.get(name), holding):
                 continue
             for row in before.get(name, ()):
                 # A future end time was written by a clock that was ahead.
@@ -73,11 +78,11 @@ class Record:
                 await rows.insert(db, usage, await self._row(db, kind, name, holding, start_us))
 
     async def _row(
-        self, db: Connection, kind: str, name: str, holding: Holding, start_us: int
+        self, db: Connection, kind: str, name: str, holding: BillableState, start_us: int
     ) -> Row:
         owner = await rows.by_id(db, identity.project, holding.project_id)
         return {
-            **holding.facts,
+            **holding.billable_fields,
             "id": self._service.new_id(),
             "kind": kind,
             "resource_id": name,
@@ -89,18 +94,18 @@ class Record:
 
     # -- Reconciliation of pre-existing resources and missed changes ------------------------------
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Reconcile the usage table with all resources every hour, until cancelled."""
         while True:
             try:
-                if await periodic_lease.take(self._service, "usage", CHECK_EVERY_S):
+                if await periodic_lease.try_acquire(self._service, "usage", CHECK_EVERY_S):
                     await self.check()
-                    await self._forget()
+                    await self._purge_expired()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("usage reconciliation failed and will be retried: %s", error)
             except Exception:  # Do not crash: the other services share this process.
                 log.exception("usage reconciliation failed and will be retried")
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def check(self) -> int:
         """Repair usage rows that differ from the resources, and return how many differed."""
@@ -113,26 +118,26 @@ class Record:
             wrong = [
                 name
                 for name in sorted(now.keys() | open_rows.keys())
-                if not _is_so(open_rows.get(name), now.get(name))
+                if not _is_current(open_rows.get(name), now.get(name))
             ]
             if wrong and open_rows:
                 log.warning(
                     "usage records were out of date for %d resources of type %s", len(wrong), kind
                 )
-            for at in range(0, len(wrong), AT_ONCE):
+            for at in range(0, len(wrong), BATCH_SIZE):
                 async with self._database.write() as db:
-                    await self._write(db, kind, wrong[at : at + AT_ONCE])
+                    await self._write(db, kind, wrong[at : at + BATCH_SIZE])
             count += len(wrong)
         return count
 
-    async def _forget(self) -> None:
+    async def _purge_expired(self) -> None:
         until_us = self._service.now_us() - self._settings.now().usage_s * periodic_lease.SECOND_US
         async with self._database.write() as db:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 
 
-def _is_so(row: Row | None, holding: Holding | None) -> bool:
+def _is_current(row: Row | None, holding: BillableState | None) -> bool:
     """Return True if an open usage row matches the resource, or both are absent."""
     if row is None or holding is None:
         return row is None and holding is None
-    return all(row[name] == value for name, value in holding.facts.items())
+    return all(row[name] == value for name, value in holding.billable_fields.items())

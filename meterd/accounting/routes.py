@@ -18,7 +18,7 @@ from core.sql.rows import Row
 from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
-from meterd.metrics.fault import MetricFault, wrong_argument
+from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.times import instant_text
 from meterd.service import Service
 from meterd.tables.usage import usage
@@ -106,6 +106,6 @@ class Usage:
         now_us = self._service.now_us()
         start_ns, end_ns = (instant(call, name, now_us * 1000) for name in ("start", "end"))
         if start_ns is None:
-            raise wrong_argument("start", "Must be a datetime or a timestamp")
+            raise invalid_argument("start", "Must be a datetime or a timestamp")
         end_us = now_us if end_ns is None else min(now_us, end_ns // 1000)
         return start_ns // 1000, end_us

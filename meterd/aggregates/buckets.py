@@ -62,20 +62,20 @@ def _std(values: Values, first: Times, counts: Times) -> Values:
     return np.sqrt(_sum(squares, first, counts) / (counts - 1))
 
 
-def _in_order(values: Values, counts: Times) -> Values:
+def _sorted_per_bucket(values: Values, counts: Times) -> Values:
     inside = np.repeat(np.arange(counts.size), counts)
     return values[np.lexsort((values, inside))]
 
 
 def _median(values: Values, first: Times, counts: Times) -> Values:
-    ordered = _in_order(values, counts)
+    ordered = _sorted_per_bucket(values, counts)
     middle: Values = (ordered[first + (counts - 1) // 2] + ordered[first + counts // 2]) / 2.0
     return middle
 
 
 def _percentile(percent: int) -> Method:
     def method(values: Values, first: Times, counts: Times) -> Values:
-        ordered = _in_order(values, counts)
+        ordered = _sorted_per_bucket(values, counts)
         position = first + (counts - 1) * (percent / 100)
         low, high = np.floor(position).astype(np.int64), np.ceil(position).astype(np.int64)
         between = ordered[low] * (high - position) + ordered[high] * (position - low)

@@ -14,19 +14,19 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
-from meterd.contract import CALCULATED_AT_ONCE
+from meterd.contract import CONCURRENT_CALCULATIONS
 
 P = ParamSpec("P")
 T = TypeVar("T")
 # Cancellation check, which raises once the caller has been cancelled.
-GoOn = Callable[[], None]
+CancelCheck = Callable[[], None]
 
 # Up to this many values take a few milliseconds, so a thread is not worthwhile.
 SMALL = 20_000
-THREADS = ThreadPoolExecutor(CALCULATED_AT_ONCE, "calculations")
+THREADS = ThreadPoolExecutor(CONCURRENT_CALCULATIONS, "calculations")
 
 
-async def in_thread(work: Callable[[GoOn], T]) -> T:
+async def in_thread(work: Callable[[CancelCheck], T]) -> T:
     """Run `work` in a thread and return its result.
 
     `work` must frequently call the cancellation check passed to it.
@@ -58,13 +58,13 @@ async def run_in_thread(size: int, work: Callable[P, T], *args: P.args, **kwargs
     return await in_thread(lambda _: work(*args, **kwargs))
 
 
-async def turns_aside(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run a coroutine in a thread and return its result.
 
     The coroutine may await only `asyncio.sleep(0)`, and can be cancelled at those points.
     """
 
-    def driven(go_on: GoOn) -> T:
+    def driven(go_on: CancelCheck) -> T:
         with contextlib.closing(work()) as coroutine:
             try:
                 while True:

@@ -20,7 +20,7 @@ JOINS: Mapping[str, Callable[[Any, Any], Any]] = {
 }
 
 
-def holds(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) -> Any:
+def evaluate_predicate(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) -> Any:
     """Evaluate a query for each value.
 
     Conditions give 1 for true and 0 for false. The cancellation check `go_on` is called before each
@@ -31,9 +31,9 @@ def holds(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) ->
     ((operator, inner),) = query.items()
     if isinstance(inner, list):
         # A generator keeps few operands in memory at a time.
-        sides = (holds(operand, values, go_on) for operand in inner)
+        sides = (evaluate_predicate(operand, values, go_on) for operand in inner)
     else:
-        sides = (operand for operand in (values, holds(inner, values, go_on)))
+        sides = (operand for operand in (values, evaluate_predicate(inner, values, go_on)))
     go_on()
     with np.errstate(all="ignore"):
         return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], sides), np.float64)

@@ -19,14 +19,14 @@ from numpy.typing import NDArray
 from core.errors import Refused
 from meterd.aggregates.buckets import Step, aggregated, start
 from meterd.aggregates.grid import DROPPING, Fill, grid_of, overlapping
-from meterd.aggregates.offload import GoOn, in_thread, run_in_thread
+from meterd.aggregates.offload import CancelCheck, in_thread, run_in_thread
 from meterd.aggregates.operations import SECOND_NS, Grid, Unaggregable, evaluate
-from meterd.aggregates.predicate import holds
-from meterd.aggregates.reading import ReadRequest, Window, in_steps
+from meterd.aggregates.predicate import evaluate_predicate
+from meterd.aggregates.reading import ReadRequest, Window, aggregate_metrics
 from meterd.points import Points, Series
 
-ROWS_AT_ONCE = 5000
-ANSWER_VALUES_MAX = 500_000
+ROWS_PER_CHUNK = 5000
+RESPONSE_VALUES_MAX = 500_000
 YEAR_NS = 366 * 86_400 * 1_000_000_000
 
 
@@ -69,7 +69,7 @@ class Job(msgspec.Struct):
     fill: float | str | None = None
 
 
-class Searched(msgspec.Struct):
+class ValueSearch(msgspec.Struct):
     """Request for the values of metrics that match a query."""
 
     metrics: list[MetricQuery]
@@ -84,21 +84,21 @@ def _step_for_json(step: Step) -> float | str:
 
 def check_length(count: int) -> None:
     """Raise Refused if a response would contain too many values."""
-    if count > ANSWER_VALUES_MAX:
-        message = f"More than {ANSWER_VALUES_MAX} measures"
+    if count > RESPONSE_VALUES_MAX:
+        message = f"More than {RESPONSE_VALUES_MAX} measures"
         raise Refused(
             "TooMany", f"{message}: request a shorter time range or a coarser granularity"
         )
 
 
-async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> bytes:
+async def encode_series(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> bytes:
     """Encode series as JSON `[[timestamp, step in seconds, value], …]`; NaN is null."""
     parts: list[bytes] = []
     check_length(sum(len(times) for _, times, _ in series))
     for step, times, values in series:
         step_told = _step_for_json(step)
-        for at in range(0, len(times), ROWS_AT_ONCE):
-            batch = slice(at, at + ROWS_AT_ONCE)
+        for at in range(0, len(times), ROWS_PER_CHUNK):
+            batch = slice(at, at + ROWS_PER_CHUNK)
             texts = np.datetime_as_string(times[batch].astype("datetime64[ns]"), unit="s")
             numbers = np.asarray(values[batch], np.float64).tolist()
             rows = [
@@ -115,7 +115,7 @@ async def _series(points: Points, metric: MetricQuery, window: Window) -> list[t
     series_by_step = []
     for step in sorted(metric.spans, reverse=True):
         reads = [ReadRequest(metric.id, metric.method, metric.spans[step])]
-        (series,) = await in_steps(points, reads, step, window)
+        (series,) = await aggregate_metrics(points, reads, step, window)
         series_by_step.append((step, series))
     return series_by_step
 
@@ -125,7 +125,7 @@ async def measures(points: Points, request: Any) -> bytes:
     query = msgspec.convert(request, MetricResult, strict=False)
     if query.resample is None:
         series_by_step = await _series(points, query.metric, Window(query.start, query.stop))
-        return await written([(step, *series) for step, series in series_by_step])
+        return await encode_series([(step, *series) for step, series in series_by_step])
     step = query.resample
     if isinstance(step, str) and query.metric.method.startswith("rate:"):
         raise Refused("Resample", "A rate cannot be resampled to a calendar granularity")
@@ -142,7 +142,7 @@ async def measures(points: Points, request: Any) -> bytes:
             times, (begin or 0, np.iinfo(np.int64).max if query.stop is None else query.stop)
         )
     )
-    return await written([(step, times[chosen], values[chosen])])
+    return await encode_series([(step, times[chosen], values[chosen])])
 
 
 async def _grids(points: Points, job: Job) -> list[Grid]:
@@ -153,13 +153,13 @@ async def _grids(points: Points, job: Job) -> list[Grid]:
         reads = [
             ReadRequest(metric.id, metric.method, metric.spans[step]) for metric in job.metrics
         ]
-        series_list = await in_steps(points, reads, step, Window(job.start, job.stop))
-        grids.append(await in_thread(partial(_worked_out, series_list, step, fill, job)))
+        series_list = await aggregate_metrics(points, reads, step, Window(job.start, job.stop))
+        grids.append(await in_thread(partial(_evaluate_grid, series_list, step, fill, job)))
     return grids
 
 
-def _worked_out(
-    series_list: Sequence[Series], step: int, fill: Fill, job: Job, go_on: GoOn
+def _evaluate_grid(
+    series_list: Sequence[Series], step: int, fill: Fill, job: Job, go_on: CancelCheck
 ) -> Grid:
     """Build the grid and evaluate the job. Even few values can take a long time."""
     grid = grid_of(series_list, step, fill)
@@ -178,13 +178,13 @@ def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64
     return grid.step, grid.times, values
 
 
-async def _answer(points: Points, job: Job) -> dict[str, Any]:
+async def _job_result(points: Points, job: Job) -> dict[str, Any]:
     grids = await _grids(points, job)
     if any(grid.joined for grid in grids):
-        return {"aggregated": await written([_column(grid, 0, job.fill) for grid in grids])}
+        return {"aggregated": await encode_series([_column(grid, 0, job.fill) for grid in grids])}
     check_length(sum(grid.values.size for grid in grids))
     encoded_series = [
-        await written([_column(grid, column, job.fill) for grid in grids])
+        await encode_series([_column(grid, column, job.fill) for grid in grids])
         for column in range(min(grid.values.shape[1] for grid in grids))
     ]
     return {"series": encoded_series}
@@ -201,7 +201,7 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
     size = 0
     for job in msgspec.convert(request, list[Job], strict=False):
         try:
-            result = await _answer(points, job)
+            result = await _job_result(points, job)
         except Unaggregable as error:
             result = {
                 "refused": error.message,
@@ -210,7 +210,7 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
         size += sum(
             len(encoded) for encoded in result.get("series", [result.get("aggregated", b"")])
         )
-        if size > ANSWER_VALUES_MAX * 50:
+        if size > RESPONSE_VALUES_MAX * 50:
             raise Refused(
                 "TooMany", "The response is too large: request a shorter time range or fewer groups"
             )
@@ -218,7 +218,7 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
     return answers
 
 
-def shares(times: NDArray[np.int64], step: int, window: Window) -> NDArray[np.float64]:
+def overlap_fractions(times: NDArray[np.int64], step: int, window: Window) -> NDArray[np.float64]:
     """Return the fraction of each step that lies within a window, from 0 to 1."""
     low = times if window.start is None else np.maximum(times, window.start)
     high = times + step if window.stop is None else np.minimum(times + step, window.stop)
@@ -245,7 +245,7 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
             summed = await run_in_thread(sum(map(len, sums.values())), _summed, sums)
             count += sum(len(times) for _, times, _ in summed)
             check_length(count)
-            answers.append({"aggregated": await written(summed)})
+            answers.append({"aggregated": await encode_series(summed)})
     return answers
 
 
@@ -255,7 +255,7 @@ def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> 
             raise Refused("History", "Only aggregated series can be summed over history")
         step, times, values = _column(grid, 0, job.fill)
         step_sums = sums.setdefault(int(step), {})
-        parts = values * shares(times, int(step), Window(job.start, job.stop))
+        parts = values * overlap_fractions(times, int(step), Window(job.start, job.stop))
         for time, value in zip(times.tolist(), parts.tolist(), strict=True):
             step_sums[time] = step_sums.get(time, 0.0) + value
 
@@ -272,18 +272,18 @@ def _summed(
     return series_by_step
 
 
-async def searched(points: Points, request: Any) -> dict[str, bytes]:
+async def search_values(points: Points, request: Any) -> dict[str, bytes]:
     """Return the values that match a query, as JSON by metric ID."""
-    search = msgspec.convert(request, Searched, strict=False)
+    search = msgspec.convert(request, ValueSearch, strict=False)
     matches_by_metric, count = {}, 0
     for metric in search.metrics:
         series_by_step = await _series(points, metric, Window(search.start, search.stop))
         matching_series = []
         for step, (times, values) in series_by_step:
-            result = await in_thread(partial(holds, search.query, values))
+            result = await in_thread(partial(evaluate_predicate, search.query, values))
             mask = np.broadcast_to(result, values.shape).astype(bool)
             count += int(mask.sum())
             check_length(count)
             matching_series.append((step, times[mask], values[mask]))
-        matches_by_metric[metric.id] = await written(matching_series)
+        matches_by_metric[metric.id] = await encode_series(matching_series)
     return matches_by_metric

@@ -10,11 +10,11 @@ import numpy as np
 from core.errors import Refused
 from meterd.aggregates.buckets import RATE, aggregated, start
 from meterd.aggregates.offload import run_in_thread
-from meterd.points import NOTHING, Points, Series, merged
+from meterd.points import EMPTY_SERIES, Points, Series, merged
 
 HOUR_NS = 3_600_000_000_000
-POINTS_AIM = 200_000  # Target number of points per chunk, over all metrics.
-METRICS_AT_ONCE = 50
+POINTS_PER_CHUNK = 200_000  # Target number of points per chunk, over all metrics.
+METRICS_PER_BATCH = 50
 VALUES_MAX = 2_000_000
 
 
@@ -48,14 +48,14 @@ def bounds(request: ReadRequest, newest: int, step: int, window: Window) -> tupl
     return start(low + step - 1, step), high
 
 
-async def in_steps(
+async def aggregate_metrics(
     points: Points, requests: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
     """Aggregate each metric to `step` nanoseconds, or raise Refused if too large."""
     results: list[Series] = []
     count = 0
-    for at in range(0, len(requests), METRICS_AT_ONCE):
-        batch = await _some(points, requests[at : at + METRICS_AT_ONCE], step, window)
+    for at in range(0, len(requests), METRICS_PER_BATCH):
+        batch = await _aggregate_batch(points, requests[at : at + METRICS_PER_BATCH], step, window)
         count += sum(len(series.timestamps) for series in batch)
         _check(count)
         results += batch
@@ -71,7 +71,7 @@ def _check(count: int) -> None:
         raise Refused("TooMany", message)
 
 
-async def _some(
+async def _aggregate_batch(
     points: Points, requests: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
     """Aggregate a batch of metrics, reading backwards from their newest points.
@@ -89,7 +89,7 @@ async def _some(
     ]
     nonempty_ranges = [(low, high) for low, high in ranges if low < high]
     if not nonempty_ranges:
-        return [NOTHING] * len(requests)
+        return [EMPTY_SERIES] * len(requests)
     begin, at = min(low for low, _ in nonempty_ranges), max(high for _, high in nonempty_ranges)
     parts: list[list[Series]] = [[] for _ in requests]
     waiting: dict[str, Series] = {}
@@ -112,7 +112,9 @@ async def _some(
         await settle(piece, piece)
         waiting |= piece
         point_count = sum(len(chunk.timestamps) for chunk in piece.values())
-        width = max(HOUR_NS, (at - low) * POINTS_AIM // max(point_count, POINTS_AIM // 4))
+        width = max(
+            HOUR_NS, (at - low) * POINTS_PER_CHUNK // max(point_count, POINTS_PER_CHUNK // 4)
+        )
         at = low
     is_rated = any(request.method.startswith(RATE) for request in requests)
     near = max(0, begin - max(HOUR_NS, 2 * step))
@@ -139,7 +141,7 @@ def _cut(series: Series, low: int, high: int) -> Series:
 
 def _joined(parts: Sequence[Series]) -> Series:
     if not parts:
-        return NOTHING
+        return EMPTY_SERIES
     return Series(
         np.concatenate([part.timestamps for part in parts]),
         np.concatenate([part.values for part in parts]),

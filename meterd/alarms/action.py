@@ -14,12 +14,12 @@ from typing import NamedTuple
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
 from core.http.ssrf import PORTS, Network, check_literal, literal, parse_url
-from meterd.alarms.fault import not_built
+from meterd.alarms.fault import not_implemented
 
 LOGS = frozenset({"log", "test"})
 WEB = frozenset({"http", "https"})
 TRUST = "trust+"
-NOT_BUILT = {
+UNSUPPORTED_SCHEMES = {
     "zaqar": "this cloud has no message queues",
     "trust+zaqar": "this cloud has no message queues",
     "trust+heat": (
@@ -29,20 +29,20 @@ NOT_BUILT = {
 UNVERIFIED = "aodh-alarm-ssl-verify=0"
 # Signal paths: one with an embedded secret, and the API path that requires authorisation.
 _SIGNAL = re.compile(r"/signal/[\w-]{1,64}/[\w.=-]{1,255}")
-_RIGHTFUL = re.compile(
+_AUTHORIZED_SIGNAL = re.compile(
     r"/orchestration/v1/[\w-]{1,64}/stacks/[^/?#]+/[\w-]{1,64}/resources/[^/?#]+/signal"
 )
 METADATA_HOST = "169.254.169.254"  # Host that stacks advertise in their signal URLs.
 
 
 class InternalAction(NamedTuple):
-    """Path of an in-process API. With `by_right`, the alarm's owner needs permission."""
+    """Path of an in-process API. With `as_owner`, the alarm's owner needs permission."""
 
     path: str
-    by_right: bool
+    as_owner: bool
 
 
-def inside(url: str) -> InternalAction | None:
+def internal_action(url: str) -> InternalAction | None:
     """Return the internal target of an action URL, or None for an external one.
 
     Raises:
@@ -51,11 +51,11 @@ def inside(url: str) -> InternalAction | None:
     with_trust = url.startswith(TRUST)
     where = parse_url(url.removeprefix(TRUST))
     if _SIGNAL.fullmatch(where.target) and (with_trust or where.host == METADATA_HOST):
-        return InternalAction(f"/orchestration{where.target}", by_right=False)
+        return InternalAction(f"/orchestration{where.target}", as_owner=False)
     if not with_trust:
         return None
-    if _RIGHTFUL.fullmatch(where.target):
-        return InternalAction(where.target, by_right=True)
+    if _AUTHORIZED_SIGNAL.fullmatch(where.target):
+        return InternalAction(where.target, as_owner=True)
     raise Refused("BadUrl", "trust+ actions support only signals to stack resources in this cloud")
 
 
@@ -67,8 +67,10 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
             not implemented.
     """
     scheme = url.partition(":")[0].lower()
-    if scheme in NOT_BUILT:
-        raise not_built(f"{scheme}:// actions are not supported: {NOT_BUILT[scheme]}.")
+    if scheme in UNSUPPORTED_SCHEMES:
+        raise not_implemented(
+            f"{scheme}:// actions are not supported: {UNSUPPORTED_SCHEMES[scheme]}."
+        )
     if scheme in LOGS:
         if not is_admin:
             raise Fault(401, f"You are not authorized to create action: {url[:80]}")
@@ -76,9 +78,9 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
     if scheme.removeprefix(TRUST) not in WEB:
         raise bad_request(f"Unsupported action {url[:80]}")
     if UNVERIFIED in url:
-        raise not_built(f"{UNVERIFIED} is not supported: certificates are always verified.")
+        raise not_implemented(f"{UNVERIFIED} is not supported: certificates are always verified.")
     try:
-        if inside(url) is None:
+        if internal_action(url) is None:
             where = parse_url(url)
             check_literal(where, allow, ports)
             is_open = where.port in PORTS.values() or where.port in ports

@@ -21,7 +21,7 @@ from meterd.service import Service
 from meterd.tables import alarm as tables
 
 TABLE, CHANGES, QUOTAS = tables.alarm, tables.change, tables.quota
-EVERY_US = 60_000_000  # Interval between evaluations of an alarm.
+EVALUATION_INTERVAL_US = 60_000_000  # Interval between evaluations of an alarm.
 HISTORY_MAX = 1000  # History entries per alarm; the oldest are deleted.
 # Total size of an alarm's history details, enforced on each rule change.
 HISTORY_CHARS_MAX = 256 << 10
@@ -39,7 +39,7 @@ class Actor(NamedTuple):
     user_id: str
 
 
-ITSELF = Actor(SERVICE.project_id, SERVICE.user_id)
+SERVICE_ACTOR = Actor(SERVICE.project_id, SERVICE.user_id)
 
 
 def time_text(time_us: int | None) -> str | None:
@@ -89,10 +89,10 @@ def due_us(row: Row, now_us: int) -> int | None:
     """
     if not row["enabled"] or row["type"] not in UNMEASURED:
         return now_us if row["enabled"] else None
-    return now_us + EVERY_US if in_vain(row) else None
+    return now_us + EVALUATION_INTERVAL_US if never_fires_reason(row) else None
 
 
-def in_vain(row: Row) -> str:
+def never_fires_reason(row: Row) -> str:
     """Return why an event or pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return (
@@ -133,7 +133,7 @@ async def record_failure(
     since = CHANGES.c.number > ((await db.execute(other)).scalar() or 0)
     same = CHANGES.c.detail == json.dumps(detail)
     if row is not None and not await rows.count(db, CHANGES, of_alarm, since, same):
-        await record(db, service, row, ACTION_FAILED, detail, ITSELF)
+        await record(db, service, row, ACTION_FAILED, detail, SERVICE_ACTOR)
 
 
 async def create(db: Connection, service: Service, definition: Row, by: Actor) -> Row:
@@ -169,7 +169,7 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, b
     changed = {**row, **definition, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": BY_HAND}
-    if changed["state_reason"] == in_vain(row):
+    if changed["state_reason"] == never_fires_reason(row):
         changed["state_reason"] = NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
     before, after = history_detail(row), history_detail(changed)

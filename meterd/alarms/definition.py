@@ -210,7 +210,7 @@ def ignored(name: str, value: Any) -> None:
     del name, value
 
 
-def as_it_is(name: str, value: Any) -> Any:
+def unvalidated(name: str, value: Any) -> Any:
     """Return a rule unparsed; it is parsed once the alarm's type is known."""
     del name
     return value
@@ -233,7 +233,7 @@ ALARM_ATTRIBUTES = {
         ("alarm_id", "timestamp", "state_timestamp", "state_reason", "evaluate_timestamp"),
         Attribute(ignored, None),
     ),
-    **{f"{kind}_rule": Attribute(as_it_is, None) for kind in TYPES},
+    **{f"{kind}_rule": Attribute(unvalidated, None) for kind in TYPES},
 }
 
 

@@ -22,19 +22,26 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms import alarms, time_constraints
-from meterd.alarms.alarms import EVERY_US, ITSELF, TABLE, TRANSITION
+from meterd.alarms.alarms import EVALUATION_INTERVAL_US, SERVICE_ACTOR, TABLE, TRANSITION
 from meterd.alarms.definition import UNKNOWN, UNMEASURED
 from meterd.alarms.evaluation import Decision, Statistics, decide
-from meterd.alarms.notifier import announce
-from meterd.alarms.statistics import FAILED, TIMEOUT_S, TOO_LONG, question, rules_of, statistics
+from meterd.alarms.notifier import queue_actions
+from meterd.alarms.statistics import (
+    FAILED,
+    TIMEOUT_S,
+    TOO_LONG,
+    build_request,
+    rules_of,
+    statistics,
+)
 from meterd.service import Service
 
 log = logging.getLogger("ringstack.alarms")
 
-LOOK_EVERY_S = 5.0
-AT_ONCE = 100  # Alarms claimed per transaction.
-SIDE_BY_SIDE = 4  # Projects evaluated concurrently.
-LOOK_S = 20.0  # No evaluation starts after this long; the remaining alarms stay due.
+POLL_INTERVAL_S = 5.0
+BATCH_SIZE = 100  # Alarms claimed per transaction.
+CONCURRENT_PROJECTS = 4  # Projects evaluated concurrently.
+PASS_TIME_LIMIT_S = 20.0  # No evaluation starts after this long; the remaining alarms stay due.
 REASON_CHARS_MAX = 4000
 
 
@@ -47,17 +54,17 @@ class MetricQueryCache:
     def __init__(self, service: Service, group: asyncio.TaskGroup) -> None:
         self._service = service
         self._group = group
-        self._asked: dict[bytes, asyncio.Task[Statistics]] = {}
+        self._queries: dict[bytes, asyncio.Task[Statistics]] = {}
 
-    async def ask(self, alarm: Row, rule: Row) -> Statistics:
+    async def get(self, alarm: Row, rule: Row) -> Statistics:
         """Return a rule's statistics. Any error becomes the reason for missing data."""
-        metric_query = question(rule, alarm["evaluated_us"])
+        metric_query = build_request(rule, alarm["evaluated_us"])
         name = msgspec.json.encode((alarm["project_id"], alarm["user_id"], metric_query))
-        if name not in self._asked:
-            self._asked[name] = self._group.create_task(self._answer(alarm, rule))
-        return await self._asked[name]
+        if name not in self._queries:
+            self._queries[name] = self._group.create_task(self._fetch(alarm, rule))
+        return await self._queries[name]
 
-    async def _answer(self, alarm: Row, rule: Row) -> Statistics:
+    async def _fetch(self, alarm: Row, rule: Row) -> Statistics:
         try:
             return await statistics(self._service, alarm, rule, alarm["evaluated_us"])
         except Exception as error:
@@ -72,40 +79,40 @@ class Evaluator:
         self._service = service
         self._database = service.database
 
-    async def put_right(self) -> None:
+    async def repair_schedule(self) -> None:
         """Make alarms due now if they are scheduled over two intervals ahead.
 
         That happens when a clock was ahead, and would silence them until then.
         """
         now_us = self._service.now_us()
-        ahead = TABLE.c.due_us > now_us + 2 * EVERY_US
+        ahead = TABLE.c.due_us > now_us + 2 * EVALUATION_INTERVAL_US
         async with self._database.read() as db:
             if not await rows.count(db, TABLE, ahead):
                 return
         async with self._database.write() as db:
             await rows.update_where(db, TABLE, {"due_us": now_us}, ahead)
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Evaluate due alarms repeatedly until cancelled."""
         while True:
             try:
-                await self.put_right()
-                while await self.look():
+                await self.repair_schedule()
+                while await self.evaluate_due():
                     pass
             except (Unavailable, sa.exc.SQLAlchemyError) as error:
                 log.warning("alarm evaluation is delayed by a database error: %s", error)
             except Exception:  # Do not crash: the other services share this process.
                 log.exception("alarm evaluation failed and will be retried")
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def look(self) -> int:
+    async def evaluate_due(self) -> int:
         """Claim and evaluate a batch of due alarms, and return the number claimed."""
-        claimed = await self._take()
+        claimed = await self._claim()
         by_project: dict[str, list[Row]] = {}
         for alarm in claimed:
             by_project.setdefault(alarm["project_id"], []).append(alarm)
         left: list[Row] = []
-        places, until_s = asyncio.Semaphore(SIDE_BY_SIDE), _time_s() + LOOK_S
+        places, until_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
 
         async def evaluate_project(waiting: list[Row], questions: MetricQueryCache) -> None:
             for alarm in waiting:
@@ -120,10 +127,10 @@ class Evaluator:
             for waiting in by_project.values():
                 group.create_task(evaluate_project(waiting, questions))
         if left:
-            await self._leave(left)
+            await self._release(left)
         return len(claimed)
 
-    async def _leave(self, left: Sequence[Row]) -> None:
+    async def _release(self, left: Sequence[Row]) -> None:
         """Make unevaluated alarms due again, unless reclaimed or changed meanwhile."""
         log.warning(
             "%d alarms deferred: other alarms in their projects are slow to evaluate", len(left)
@@ -133,7 +140,7 @@ class Evaluator:
                 same = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
                 await rows.update_where(db, TABLE, {"due_us": alarm["evaluated_us"]}, *same)
 
-    async def _take(self) -> list[Row]:
+    async def _claim(self) -> list[Row]:
         # Usually nothing is due, so avoid taking the write lock.
         async with self._database.read() as db:
             if not await self._due(db):
@@ -141,7 +148,7 @@ class Evaluator:
         async with self._database.write() as db:
             claimed = await self._due(db)
             now_us = self._service.now_us()
-            times = {"due_us": now_us + EVERY_US, "evaluated_us": now_us}
+            times = {"due_us": now_us + EVALUATION_INTERVAL_US, "evaluated_us": now_us}
             await rows.update_where(
                 db, TABLE, times, TABLE.c.id.in_([row["id"] for row in claimed])
             )
@@ -153,7 +160,7 @@ class Evaluator:
         due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
         in_turn = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
-        return await rows.fetch_all(db, in_turn.order_by(first.c.place, *order).limit(AT_ONCE))
+        return await rows.fetch_all(db, in_turn.order_by(first.c.place, *order).limit(BATCH_SIZE))
 
     async def _evaluate(self, alarm: Row, questions: MetricQueryCache) -> None:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
@@ -163,10 +170,10 @@ class Evaluator:
             elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
                 rule_stats = [
-                    await questions.ask(alarm, rule) if _time_s() < until_s else TOO_LONG
+                    await questions.get(alarm, rule) if _time_s() < until_s else TOO_LONG
                     for rule in rules_of(alarm)
                 ]
-                await self._conclude(alarm, rule_stats)
+                await self._store_decision(alarm, rule_stats)
         except (Unavailable, sa.exc.SQLAlchemyError) as error:
             log.warning("evaluation of alarm %s failed, state unchanged: %s", alarm["id"], error)
         except Exception:
@@ -174,14 +181,17 @@ class Evaluator:
 
     async def _record_unmatchable(self, alarm: Row) -> None:
         """Record why an event or pool alarm can never fire, and stop evaluating it."""
-        columns = {"state_reason": alarms.in_vain(alarm) or alarm["state_reason"], "due_us": None}
+        columns = {
+            "state_reason": alarms.never_fires_reason(alarm) or alarm["state_reason"],
+            "due_us": None,
+        }
         same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
         async with self._database.write() as db:
             await rows.update_where(
                 db, TABLE, columns, *same, TABLE.c.changed_us == alarm["changed_us"]
             )
 
-    async def _conclude(self, alarm: Row, rule_stats: Sequence[Statistics]) -> None:
+    async def _store_decision(self, alarm: Row, rule_stats: Sequence[Statistics]) -> None:
         decision = decide(alarm, rule_stats)
         if decision is None:
             return
@@ -196,14 +206,14 @@ class Evaluator:
             now = await rows.by_id(db, TABLE, alarm["id"])
             same = ("due_us", "changed_us", "state", "state_us")
             if now is not None and all(now[name] == alarm[name] for name in same):
-                await enter(db, self._service, alarm, decision)
+                await apply_decision(db, self._service, alarm, decision)
 
 
 def _time_s() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def enter(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
+async def apply_decision(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
     """Apply a decision to an alarm, record any transition and queue its actions."""
     decision = decision._replace(reason=decision.reason[:REASON_CHARS_MAX])
     columns: Row = {"state": decision.state, "state_reason": decision.reason}
@@ -211,7 +221,7 @@ async def enter(db: Connection, service: Service, alarm: Row, decision: Decision
     if not stays:
         columns["state_us"] = service.now_us()
         detail = {"state": decision.state, "transition_reason": decision.reason}
-        await alarms.record(db, service, alarm, TRANSITION, detail, ITSELF)
+        await alarms.record(db, service, alarm, TRANSITION, detail, SERVICE_ACTOR)
     await rows.update(db, TABLE, alarm["id"], columns)
     if not stays or alarm["repeat_actions"]:
-        await announce(db, service, alarm, decision)
+        await queue_actions(db, service, alarm, decision)

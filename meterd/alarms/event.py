@@ -20,10 +20,10 @@ from meterd.alarms.event_types import TRAIT
 def matches(rule: Row, event: Row) -> bool:
     """Return True if the event's type matches and all of the rule's conditions hold."""
     is_wanted = fnmatchcase(event["event_type"], rule["event_type"])
-    return is_wanted and all(_holds(condition, event) for condition in rule["query"])
+    return is_wanted and all(_condition_matches(condition, event) for condition in rule["query"])
 
 
-def _holds(condition: Row, event: Row) -> bool:
+def _condition_matches(condition: Row, event: Row) -> bool:
     actual, expected = _value(condition["field"], event), condition["value"]
     if actual is None:
         return False
@@ -47,7 +47,7 @@ def _value(name: str, event: Row) -> Any:
     return event.get(name)
 
 
-def decided(alarm: Row, event: Row) -> Decision:
+def event_decision(alarm: Row, event: Row) -> Decision:
     """Return the "alarm" decision for an event that matches the alarm's rule."""
     query = json.dumps(alarm["rule"]["query"], sort_keys=True)
     kind = event["event_type"]

@@ -22,15 +22,15 @@ from meterd.accounting import billable_resources
 from meterd.alarms import notifier, time_constraints
 from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
-from meterd.alarms.evaluator import enter
-from meterd.alarms.event import decided, matches
+from meterd.alarms.evaluator import apply_decision
+from meterd.alarms.event import event_decision, matches
 from meterd.alarms.event_types import CHANGED, KINDS, traits_of
-from meterd.alarms.notifier import JOBS, nothing
+from meterd.alarms.notifier import JOBS, finish_unchanged
 from meterd.service import Service
 from meterd.tables.alarm import alarm_job
 
 KIND = "alarm.event"
-AT_ONCE = 20  # Alarms per transaction.
+BATCH_SIZE = 20  # Alarms per transaction.
 WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 
@@ -41,12 +41,14 @@ def subscribe(service: Service) -> None:
     async def hear(db: Connection, changes: Changes) -> None:
         servers = sorted(changes.get("server", ()))
         changed = [ResourceEvent("server", CHANGED, {"id": name}) for name in servers]
-        await tell(service, db, [*changed, *happenings(db)])
+        await queue_events(service, db, [*changed, *happenings(db)])
 
     service.database.accounts.append(hear)
 
 
-async def tell(service: Service, db: Connection, resource_events: Sequence[ResourceEvent]) -> None:
+async def queue_events(
+    service: Service, db: Connection, resource_events: Sequence[ResourceEvent]
+) -> None:
     """Queue a job for each event whose project has an enabled event alarm.
 
     Traits reflect the resource at the end of the transaction.
@@ -73,23 +75,23 @@ async def tell(service: Service, db: Connection, resource_events: Sequence[Resou
         after_commit(db, "alarms", service.wake)
 
 
-async def raise_all(service: Service, row: Row) -> Finish:
+async def handle_event_job(service: Service, row: Row) -> Finish:
     """Job handler that matches an event once against each of its project's alarms."""
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
         async with service.database.write() as db:
             conditions = (TABLE.c.project_id == row["project_id"], *WAITING, TABLE.c.id > after)
-            batch_query = sa.select(TABLE).where(*conditions).order_by(TABLE.c.id).limit(AT_ONCE)
+            batch_query = sa.select(TABLE).where(*conditions).order_by(TABLE.c.id).limit(BATCH_SIZE)
             alarms = await rows.fetch_all(db, batch_query)
             if not alarms:
-                return nothing
-            await occurred(db, service, alarms, event, row["created_us"])
+                return finish_unchanged
+            await fire_matching_alarms(db, service, alarms, event, row["created_us"])
             after = alarms[-1]["id"]
             parameters = {"parameters": {"event": event, "after": after}}
             await rows.update(db, alarm_job, row["id"], parameters)
 
 
-async def occurred(
+async def fire_matching_alarms(
     db: Connection, service: Service, alarms: Sequence[Row], event: Row, when_us: int
 ) -> None:
     """Fire the alarms that match an event.
@@ -102,10 +104,10 @@ async def occurred(
         if time_constraints.any_open(alarm["time_constraints"], when_us) and matches(
             alarm["rule"], event
         ):
-            await enter(db, service, alarm, decided(alarm, event))
+            await apply_decision(db, service, alarm, event_decision(alarm, event))
 
 
 def worker_of(service: Service) -> Worker[Service]:
     """Return this process's worker for event, notification and project cleanup jobs."""
-    handlers = {KIND: JobHandler(raise_all), notifier.KIND: notifier.HANDLER}
+    handlers = {KIND: JobHandler(handle_event_job), notifier.KIND: notifier.HANDLER}
     return Worker(service, JOBS, handlers | {project_cleanup.KIND: project_cleanup.HANDLER})

@@ -37,6 +37,6 @@ def not_authorized(aspect: str, name: str) -> Fault:
     return Fault(401, f"Not Authorized to access {aspect} {name[:80]}")
 
 
-def not_built(message: str) -> Fault:
+def not_implemented(message: str) -> Fault:
     """Return a 501 Fault for a documented feature that is not implemented."""
     return Fault(501, message)

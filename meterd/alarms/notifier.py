@@ -43,7 +43,7 @@ NOT_ALLOWED = "its host has an address that is not public, or a port that is not
 JOBS = JobQueue(alarm_job, alone=(KIND,))
 
 
-async def announce(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
+async def queue_actions(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
     """Queue the actions for an alarm's new state.
 
     A repeated state is not queued while an earlier notification is pending. Event alarms queue
@@ -111,10 +111,10 @@ async def notify(service: Service, row: Row) -> Finish:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
     if failures:
         raise Unavailable("NotHeard", "; ".join(failures)[:1000])
-    return nothing
+    return finish_unchanged
 
 
-async def nothing(db: Connection) -> None:
+async def finish_unchanged(db: Connection) -> None:
     """Finish a job without changing any rows."""
     del db
 
@@ -137,7 +137,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
         return
-    within = action.inside(url)
+    within = action.internal_action(url)
     if within is not None:
         await _signal(service, row, within, payload)
         return
@@ -147,7 +147,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     except TimeoutError:
         raise Unavailable("NotHeard", "it took too long") from None
     log.info("alarm %s: webhook returned %s", row["subject_id"], status)
-    _judge(status)
+    _raise_for_status(status)
 
 
 async def _signal(service: Service, row: Row, within: action.InternalAction, payload: Any) -> None:
@@ -156,16 +156,16 @@ async def _signal(service: Service, row: Row, within: action.InternalAction, pay
     A `trust+` signal requires that the owner still has a role.
     """
     owner = row["project_id"], row["user_id"]
-    if within.by_right:
+    if within.as_owner:
         async with service.database.read() as db:
             roles = await service.roles_of(db, *owner)
         if not roles:
             raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
     status, _ = await service.apps.ask(service.context(*owner), "POST", within.path, payload)
-    _judge(status)
+    _raise_for_status(status)
 
 
-def _judge(status: int) -> None:
+def _raise_for_status(status: int) -> None:
     """Raise Unavailable for a retryable status, or Refused for another failure."""
     if status >= 500 or status in {408, 409, 429}:
         raise Unavailable("NotHeard", f"the answer is {status}")

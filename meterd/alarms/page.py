@@ -39,14 +39,16 @@ async def page(
         last = (await db.execute(values.where(table.c.id == marker))).first()
         if last is None:
             raise bad_request(f"Marker {marker[:80]} not found.")
-        statement = statement.where(_behind(columns, last))
+        statement = statement.where(_after_marker(columns, last))
     ordered = [column.desc() if descending else column.asc() for column, descending in columns]
     return await rows.fetch_all(
         db, statement.order_by(*ordered).limit(min(limit or ROWS_MAX, ROWS_MAX))
     )
 
 
-def _behind(columns: list[tuple[sa.ColumnElement[Any], bool]], last: Sequence[Any]) -> Condition:
+def _after_marker(
+    columns: list[tuple[sa.ColumnElement[Any], bool]], last: Sequence[Any]
+) -> Condition:
     """Return the condition for rows that sort after `last`."""
     alternatives = []
     for index, (column, descending) in enumerate(columns):

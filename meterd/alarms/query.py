@@ -18,7 +18,7 @@ from core.api.fault import bad_request
 from core.api.query import Query
 from meterd.alarms.attribute import flag, text
 from meterd.alarms.definition import SEVERITIES
-from meterd.alarms.fault import invalid, not_authorized, not_built
+from meterd.alarms.fault import invalid, not_authorized, not_implemented
 from meterd.tables.alarm import alarm, change
 
 Read = Callable[[str, Any], Any]
@@ -36,7 +36,7 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
 LEAVES_MAX = 100
 DEPTH_MAX = 20  # SQLite cannot parse much deeper nesting.
 VALUES_MAX = 500
-OTHER_NAMES = {"user": "user_id", "project": "project_id"}
+FIELD_ALIASES = {"user": "user_id", "project": "project_id"}
 
 
 class Field(NamedTuple):
@@ -92,7 +92,7 @@ ALARM_FIELDS: Mapping[str, Field] = {
     "timestamp": Field(alarm.c.changed_us, time_us),
     "state_timestamp": Field(alarm.c.state_us, time_us),
 }
-ALARM_MORE = {**ALARM_FIELDS, **_texts(alarm, "description", "state_reason")}
+ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_texts(alarm, "description", "state_reason")}
 CHANGE_FIELDS: Mapping[
     str, Field
 ] = {  # `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
@@ -146,14 +146,14 @@ def filtered(
         nonlocal count
         count += 1
         if not isinstance(comparison, dict) or len(comparison) != 1 or count > LEAVES_MAX:
-            raise _wrong(
+            raise _invalid_filter(
                 f"each comparison must have one field, and at most {LEAVES_MAX} comparisons "
                 "are allowed"
             )
         field_name, value = next(iter(comparison.items()))
-        name = str(OTHER_NAMES.get(field_name, field_name))
+        name = str(FIELD_ALIASES.get(field_name, field_name))
         if name not in fields:
-            raise _wrong(f"{name[:80]} is not one of {', '.join(fields)}")
+            raise _invalid_filter(f"{name[:80]} is not one of {', '.join(fields)}")
         if name == project_field and project_id is not None and value != project_id:
             raise not_authorized("project", str(value))
         condition: Condition = compare(fields[name], (name, value))
@@ -162,19 +162,19 @@ def filtered(
     def one_of(field: Field, operand: tuple[str, Any]) -> Any:
         name, values = operand
         if not isinstance(values, list) or not 1 <= len(values) <= VALUES_MAX:
-            raise _wrong(f'"in" takes a list of 1 to {VALUES_MAX} values')
+            raise _invalid_filter(f'"in" takes a list of 1 to {VALUES_MAX} values')
         return field.column.in_([field.read(name, value) for value in values])
 
     def part(node: Any, depth: int) -> Condition:
         if depth > DEPTH_MAX:
-            raise _wrong(f"at most {DEPTH_MAX} nesting levels are allowed")
+            raise _invalid_filter(f"at most {DEPTH_MAX} nesting levels are allowed")
         if not isinstance(node, dict) or len(node) != 1:
-            raise _wrong("each expression must be an object with one operator")
+            raise _invalid_filter("each expression must be an object with one operator")
         word, rest = next(iter(node.items()))
         word = word.lower()
         if word in {"and", "or"}:
             if not isinstance(rest, list) or len(rest) < 2:
-                raise _wrong(f'"{word}" requires a list of at least two expressions')
+                raise _invalid_filter(f'"{word}" requires a list of at least two expressions')
             conditions = [part(child, depth + 1) for child in rest]
             return sa.and_(*conditions) if word == "and" else sa.or_(*conditions)
         if word == "not":
@@ -182,9 +182,9 @@ def filtered(
         if word == "in":
             return leaf(one_of, rest)
         if word == "=~":
-            raise not_built('The operator "=~" is not supported: use "=", "in" or "<".')
+            raise not_implemented('The operator "=~" is not supported: use "=", "in" or "<".')
         if word not in COMPARISONS:
-            raise _wrong(f"{word[:80]} is not a valid operator")
+            raise _invalid_filter(f"{word[:80]} is not a valid operator")
         return leaf(partial(_compared, word), rest)
 
     return part(tree, 0)
@@ -193,11 +193,11 @@ def filtered(
 def _compared(word: str, field: Field, operand: tuple[str, Any]) -> Any:
     value = field.read(*operand)
     if isinstance(value, bool) and word not in {"=", "!="}:
-        raise _wrong(f"{operand[0]} supports only equality comparisons")
+        raise _invalid_filter(f"{operand[0]} supports only equality comparisons")
     return COMPARISONS[word](field.column, value)
 
 
-def _wrong(reason: str) -> Exception:
+def _invalid_filter(reason: str) -> Exception:
     return bad_request(f"Filter expression not valid: {reason}")
 
 
@@ -217,7 +217,7 @@ def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, boo
         name, way = (
             next(iter(item.items())) if isinstance(item, dict) and len(item) == 1 else ("", "")
         )
-        name = OTHER_NAMES.get(name, name)
+        name = FIELD_ALIASES.get(name, name)
         if name not in fields or str(way).lower() not in {"asc", "desc"}:
             raise bad_request(f"Order-by expression not valid: {str(item)[:80]}")
         yield name, str(way).lower() == "desc"

@@ -52,7 +52,7 @@ def rules_of(alarm: Row) -> list[Row]:
 
 async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:
     """Return a rule's values for the latest periods. Errors are reported in `missing`."""
-    method, target, body = question(rule, now_us)
+    method, target, body = build_request(rule, now_us)
     context = service.context(alarm["project_id"], alarm["user_id"])
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -60,7 +60,7 @@ async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> St
     except TimeoutError:
         return TOO_LONG
     if status == 404:
-        return Statistics((), absent(rule, _message(response_body)))
+        return Statistics((), not_found_message(rule, _message(response_body)))
     if status >= 300:
         return Statistics((), f"{FAILED}{_message(response_body)} (HTTP {status})")
     is_traffic = rule.get("metric") in file_in(service.choices).now().traffic
@@ -69,7 +69,7 @@ async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> St
     )
 
 
-def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
+def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
     """Return the method, target and body of the request for a rule's values."""
     if rule["type"] == PROMETHEUS:
         params = {"query": rule["query"], "time": f"{now_us / SECOND_US:.3f}"}
@@ -144,7 +144,7 @@ def _finite(values: Any) -> list[float]:
     return [value for value in numbers if math.isfinite(value)]
 
 
-def absent(rule: Row, message: str) -> str:
+def not_found_message(rule: Row, message: str) -> str:
     """Translate a 404 message into Aodh's wording for the missing item."""
     lowered = message.lower()
     if "granularity" in lowered:

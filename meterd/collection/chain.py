@@ -15,10 +15,10 @@ class Finding(NamedTuple):
 
     number: int
     taken_us: int
-    what: str
+    problem: str
 
     def __str__(self) -> str:
-        return f"batch {self.number} of {instant_text(self.taken_us)}: {self.what}"
+        return f"batch {self.number} of {instant_text(self.taken_us)}: {self.problem}"
 
 
 class Link(NamedTuple):

@@ -37,24 +37,24 @@ class HostCalls:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
         path = "/host/{host}"
         return [
             Route("GET", path, RULE, self.settings),
-            Route("POST", path, RULE, self.take, body_bytes_max=BATCH_BYTES_MAX),
+            Route("POST", path, RULE, self.store_batch, body_bytes_max=BATCH_BYTES_MAX),
         ]
 
     async def settings(self, call: ApiRequest) -> ApiResponse:
         """Return the meters and the interval for hosts."""
         _host(call)
-        return self._told()
+        return self._settings_response()
 
-    def _told(self) -> ApiResponse:
+    def _settings_response(self) -> ApiResponse:
         return ApiResponse(msgspec.json.encode(self._settings.now().servers), headers=(JSON,))
 
-    async def take(self, call: ApiRequest) -> ApiResponse:
+    async def store_batch(self, call: ApiRequest) -> ApiResponse:
         """Store a batch. This is idempotent, as each value has a fixed metric and time."""
         host = _host(call)
         try:
@@ -64,14 +64,14 @@ class HostCalls:
         self._check(host, batch)
         async with self._service.database.read() as db:
             host_resources = await servers.owned(db, host, batch.taken_us, batch.readings)
-        if now := self._measured(batch, host_resources.now):
-            await self._register.write(now)
-        if then := self._measured(batch, host_resources.then):
-            await self._register.write_late(then)
+        if now := self._samples_of(batch, host_resources.now):
+            await self._registry.write(now)
+        if then := self._samples_of(batch, host_resources.then):
+            await self._registry.write_late(then)
         keep_s = self._settings.now().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
         await self._service.measures.store_signed(signed)
-        return self._told()
+        return self._settings_response()
 
     def _check(self, host: str, batch: Batch) -> None:
         if batch.host != host:
@@ -89,7 +89,7 @@ class HostCalls:
         ):
             raise bad_request("The batch contains invalid values.")
 
-    def _measured(
+    def _samples_of(
         self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
     ) -> list[ResourceSample]:
         meters = frozenset(self._settings.now().servers.meters)

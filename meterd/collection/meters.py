@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 BYTES, REQUESTS, PACKETS, NS, MIB, GIB = "B", "request", "packet", "ns", "MiB", "GiB"
 
-OF_SERVERS: Mapping[str, Mapping[str, str]] = {
+SERVER_METERS: Mapping[str, Mapping[str, str]] = {
     "instance": {
         "cpu": NS,
         "cpu_util": "%",
@@ -49,20 +49,22 @@ LEVELS: Mapping[str, Mapping[str, str]] = {
 }
 # Requests, bytes in and bytes out. Bucket meters have separate names, so that sums count nothing
 # twice.
-OF_ACCOUNTS = (
+ACCOUNT_METERS = (
     "storage.api.request",
     "storage.objects.incoming.bytes",
     "storage.objects.outgoing.bytes",
 )
-OF_BUCKETS = tuple(name.replace("storage.", "storage.containers.") for name in OF_ACCOUNTS)
+BUCKET_METERS = tuple(name.replace("storage.", "storage.containers.") for name in ACCOUNT_METERS)
 API_REQUEST = "api.request"
 TRAFFIC: Mapping[str, Mapping[str, str]] = {
     "identity": {API_REQUEST: REQUESTS},
-    "swift_account": dict(zip(OF_ACCOUNTS + OF_BUCKETS, (REQUESTS, BYTES, BYTES) * 2, strict=True)),
+    "swift_account": dict(
+        zip(ACCOUNT_METERS + BUCKET_METERS, (REQUESTS, BYTES, BYTES) * 2, strict=True)
+    ),
 }
 UNITS: Mapping[str, str] = {
     name: unit
-    for group in (OF_SERVERS, LEVELS, TRAFFIC)
+    for group in (SERVER_METERS, LEVELS, TRAFFIC)
     for meters in group.values()
     for name, unit in meters.items()
 }

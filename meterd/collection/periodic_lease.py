@@ -12,7 +12,7 @@ from meterd.tables.usage import periodic_lease
 SECOND_US = 1_000_000
 
 
-async def take(service: Service, name: str, every_s: int) -> bool:
+async def try_acquire(service: Service, name: str, every_s: int) -> bool:
     """Return True if the task is due and this process has claimed the interval.
 
     Raises:

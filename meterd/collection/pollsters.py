@@ -29,7 +29,7 @@ from imaged.states import READABLE
 from imaged.tables.image import image
 from meterd.collection import periodic_lease
 from meterd.collection.resource_registry import (
-    OURS,
+    CREATED_BY_SERVICE,
     RESOURCES,
     MeteredResource,
     ResourceRegistry,
@@ -46,17 +46,17 @@ from networkd.tables.router import floatingip
 
 log = logging.getLogger("ringstack.metering")
 
-LOOK_EVERY_S = 10.0
+POLL_INTERVAL_S = 10.0
 SWEEP_EVERY_S = 86_400
-AT_ONCE = 500
-ACCOUNTS_AT_ONCE = 4
+BATCH_SIZE = 500
+CONCURRENT_ACCOUNTS = 4
 # Deleted buckets retained per project, because no quota limits creating and deleting them.
-GONE_BUCKETS_MAX = 1000
+DELETED_BUCKETS_MAX = 1000
 # Owner of server disks, whose size is reported through the flavor.
-NOBODYS = SERVICE.project_id
+SERVER_DISK_OWNER = SERVICE.project_id
 ACCOUNT = "swift_account"  # Also the resource type of buckets.
 Level = tuple[MeteredResource, Mapping[str, float]]
-LASTING = (CURRENT, OURS, RESOURCES.c.ended_us.is_(None))
+ACTIVE_RESOURCE = (CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
     RESOURCES.c.original_resource_id != RESOURCES.c.project_id
 )
@@ -133,7 +133,7 @@ def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
         )
 
 
-async def in_rows(db: Connection) -> AsyncIterator[Level]:
+async def database_levels(db: Connection) -> AsyncIterator[Level]:
     """Yield each volume, snapshot, backup, image and floating IP with its level."""
     attached = sa.select(attachment.c.volume_id, sa.func.min(attachment.c.instance_id).label("at"))
     attachments = attached.group_by(attachment.c.volume_id).subquery()
@@ -143,11 +143,11 @@ async def in_rows(db: Connection) -> AsyncIterator[Level]:
         )
         .outerjoin(volume_type, volume_type.c.id == volume.c.volume_type_id)
         .outerjoin(attachments, attachments.c.volume_id == volume.c.id)
-        .where(volume.c.consumes_quota, volume.c.project_id != NOBODYS)
+        .where(volume.c.consumes_quota, volume.c.project_id != SERVER_DISK_OWNER)
     )
     for row in await rows.fetch_all(db, volumes):
         yield _volume(row)
-    billable = snapshot.c.consumes_quota, snapshot.c.project_id != NOBODYS
+    billable = snapshot.c.consumes_quota, snapshot.c.project_id != SERVER_DISK_OWNER
     for row in await rows.fetch_all(db, sa.select(snapshot).where(*billable)):
         yield _copy(row, "volume.snapshot.size")
     for row in await rows.fetch_all(db, sa.select(backup)):
@@ -158,7 +158,7 @@ async def in_rows(db: Connection) -> AsyncIterator[Level]:
         yield _address(row)
 
 
-async def servers_there(db: Connection) -> set[str]:
+async def existing_server_resources(db: Connection) -> set[str]:
     """Return the resource names of all existing servers, disks and interfaces."""
     statement = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
     servers_by_id = {
@@ -167,8 +167,8 @@ async def servers_there(db: Connection) -> set[str]:
     }
     names = set(servers_by_id)
     ids = list(servers_by_id)
-    for at in range(0, len(ids), AT_ONCE):
-        for server_id, kind, part in await parts_of(db, ids[at : at + AT_ONCE]):
+    for at in range(0, len(ids), BATCH_SIZE):
+        for server_id, kind, part in await parts_of(db, ids[at : at + BATCH_SIZE]):
             names.add(name_of(servers_by_id[server_id], kind, part))
         await asyncio.sleep(0)
     return names
@@ -186,7 +186,7 @@ async def deleted_resources(
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
     left = [
         row
-        for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
+        for row in await rows.fetch_all(db, sa.select(*names).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
         if row["original_resource_id"] not in (images if row["type"] == "image" else existing)
     ]
     server_of = {
@@ -196,8 +196,8 @@ async def deleted_resources(
     }
     since: dict[str, int] = {}
     were = sorted(set(server_of.values()))
-    for at in range(0, len(were), AT_ONCE):
-        server_rows = await rows.filter_in(db, servers.TABLE, "id", were[at : at + AT_ONCE])
+    for at in range(0, len(were), BATCH_SIZE):
+        server_rows = await rows.filter_in(db, servers.TABLE, "id", were[at : at + BATCH_SIZE])
         since |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
     return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
 
@@ -207,7 +207,7 @@ async def deleted_buckets(db: Connection, existing: set[str], unknown: set[str])
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
     return [
         row["id"]
-        for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, IS_BUCKET))
+        for row in await rows.fetch_all(db, sa.select(*names).where(*ACTIVE_RESOURCE, IS_BUCKET))
         if row["original_resource_id"] not in existing and row["project_id"] not in unknown
     ]
 
@@ -218,10 +218,10 @@ class Pollsters:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = ResourceRegistry(service, self._settings)
-        self._is_left = False  # True if the last poll could not be stored.
+        self._registry = ResourceRegistry(service, self._settings)
+        self._must_retry = False  # True if the last poll could not be stored.
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Poll until cancelled.
 
         A poll that could not be stored is retried soon, with the same timestamp if its interval has
@@ -233,9 +233,9 @@ class Pollsters:
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("polling of database resources failed and will be retried: %s", error)
             except Exception:  # Do not crash: the other services share this process.
-                self._is_left = False
+                self._must_retry = False
                 log.exception("polling of database resources failed and will be retried")
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def run_due_tasks(self) -> None:
         """Run the poll and the daily sweep if due and not claimed by another process.
@@ -246,57 +246,59 @@ class Pollsters:
             Unavailable: The database or the meter daemon is unavailable.
         """
         interval_s = self._settings.now().levels.interval_s
-        if self._is_left or await periodic_lease.take(self._service, "levels", interval_s):
-            self._is_left = True
-            await self.look()
-            self._is_left = False
-        if await periodic_lease.take(self._service, "sweep", SWEEP_EVERY_S):
+        if self._must_retry or await periodic_lease.try_acquire(
+            self._service, "levels", interval_s
+        ):
+            self._must_retry = True
+            await self.poll()
+            self._must_retry = False
+        if await periodic_lease.try_acquire(self._service, "sweep", SWEEP_EVERY_S):
             await metrics.sweep(self._service)
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Record current levels and end deleted resources, or raise Unavailable."""
         service = self._service
-        await self._register.sync_policy()
+        await self._registry.sync_policy()
         interval_us = self._settings.now().levels.interval_s * periodic_lease.SECOND_US
         now_us = service.now_us()
         # Aligned, so that another process would write the same timestamp.
         taken_us = now_us // interval_us * interval_us
         async with service.database.read() as db:
-            levels = [level async for level in in_rows(db)]
+            levels = [level async for level in database_levels(db)]
             images = {resource.name for resource, _ in levels if resource.type == "image"}
             existing = {resource.name for resource, _ in levels if resource.type != "image"}
-            existing |= await servers_there(db)
+            existing |= await existing_server_resources(db)
             projects = await self._projects(db)
             existing |= {caller_resource(row["id"], now_us).name for row in projects}
             left = await deleted_resources(
                 db, existing | {row["id"] for row in projects}, images, now_us
             )
-        await self._keep(levels, taken_us)
+        await self._store_levels(levels, taken_us)
         object_levels, unknown = await self._accounts(projects)
-        await self._keep(object_levels, taken_us)
+        await self._store_levels(object_levels, taken_us)
         async with service.database.read() as db:
             buckets = await deleted_buckets(
                 db, {resource.name for resource, _ in object_levels}, unknown
             )
         left += [(name, now_us) for name in buckets]
-        await self._register.end(left)
-        while await self._register.forget():
+        await self._registry.end(left)
+        while await self._registry.purge_expired():
             pass
-        while await self._register.purge_excess(IS_BUCKET, GONE_BUCKETS_MAX):
+        while await self._registry.purge_excess(IS_BUCKET, DELETED_BUCKETS_MAX):
             pass
-        while await series.forget(service):
+        while await series.purge_expired(service):
             pass
 
-    async def _keep(self, levels: Sequence[Level], taken_us: int) -> None:
+    async def _store_levels(self, levels: Sequence[Level], taken_us: int) -> None:
         meters = frozenset(self._settings.now().levels.meters)
-        for at in range(0, len(levels), AT_ONCE):
+        for at in range(0, len(levels), BATCH_SIZE):
             samples = (
                 ResourceSample(
                     resource, taken_us, {n: float(v) for n, v in values.items() if n in meters}
                 )
-                for resource, values in levels[at : at + AT_ONCE]
+                for resource, values in levels[at : at + BATCH_SIZE]
             )
-            await self._register.write([sample for sample in samples if sample.values])
+            await self._registry.write([sample for sample in samples if sample.values])
             await asyncio.sleep(0)
 
     async def _projects(self, db: Connection) -> list[Row]:
@@ -328,10 +330,12 @@ class Pollsters:
                     log.warning("failed to count the objects of project %s: %s", row["id"], error)
                     unknown.add(row["id"])
                     continue
-                if account.containers or self._register.knows(account_resource(row["id"], now_us)):
+                if account.containers or self._registry.is_cached(
+                    account_resource(row["id"], now_us)
+                ):
                     levels.extend(_objects(row["id"], account, now_us))
 
         async with asyncio.TaskGroup() as group:
-            for _ in range(ACCOUNTS_AT_ONCE):
+            for _ in range(CONCURRENT_ACCOUNTS):
                 group.create_task(poll_accounts())
         return levels, unknown

@@ -15,15 +15,15 @@ import sqlalchemy as sa
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from meterd.collection.meters import API_REQUEST
-from meterd.collection.pollsters import AT_ONCE, caller_resource
+from meterd.collection.pollsters import BATCH_SIZE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
 
 log = logging.getLogger("ringstack.metering")
 
-EVERY_S = 60.0
-LAST_S = 1.0
+FLUSH_INTERVAL_S = 60.0
+SHUTDOWN_TIMEOUT_S = 1.0
 
 
 class Requests:
@@ -32,7 +32,7 @@ class Requests:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service, self._settings)
         self._counted = Counter[str]()
         self._left: list[
             ResourceSample
@@ -58,21 +58,21 @@ class Requests:
 
     async def _write(self) -> None:
         while self._left:
-            await self._register.write(self._left[:AT_ONCE])
-            del self._left[:AT_ONCE]
+            await self._registry.write(self._left[:BATCH_SIZE])
+            del self._left[:BATCH_SIZE]
 
     async def flush_on_shutdown(self) -> None:
-        """Write the counts at shutdown, dropping any not written within `LAST_S`."""
+        """Write the counts at shutdown, dropping any not written within `SHUTDOWN_TIMEOUT_S`."""
         try:
-            async with asyncio.timeout(LAST_S):
+            async with asyncio.timeout(SHUTDOWN_TIMEOUT_S):
                 await self.store()
         except (RingstackError, sa.exc.SQLAlchemyError, TimeoutError) as error:
             log.warning("failed to store the final request counts: %s", error)
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Write the counts every minute until cancelled."""
         while True:
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(FLUSH_INTERVAL_S)
             try:
                 await self.store()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:

@@ -31,11 +31,11 @@ from meterd.service import Service
 log = logging.getLogger("ringstack.metering")
 
 RESOURCES, METRICS, POLICIES = tables.resource, tables.metric, tables.archive_policy
-MADE_BY = creator.creator_columns(SERVICE)
+CREATOR_COLUMNS = creator.creator_columns(SERVICE)
 CREATOR = creator.creator_of(SERVICE)
-OURS = RESOURCES.c.creator_user_id == SERVICE.user_id
-SURE_US = 600_000_000  # Cache lifetime of rows, which administrators may delete.
-AT_ONCE = 50  # Resources per transaction.
+CREATED_BY_SERVICE = RESOURCES.c.creator_user_id == SERVICE.user_id
+CACHE_TTL_US = 600_000_000  # Cache lifetime of rows, which administrators may delete.
+BATCH_SIZE = 50  # Resources per transaction.
 CHARS_MAX = 255
 
 
@@ -58,7 +58,7 @@ class MeteredResource(NamedTuple):
 class ResourceSample(NamedTuple):
     """Meter values of a resource at one time."""
 
-    thing: MeteredResource
+    resource: MeteredResource
     taken_us: int
     values: Mapping[str, float]
 
@@ -107,13 +107,13 @@ class ResourceRegistry:
 
     def __init__(self, service: Service, settings: SettingsFile) -> None:
         self._service, self._settings = service, settings
-        self._held: dict[str, StoredResource] = {}
-        self._keep_s: dict[str, int] = {}  # Retention by archive policy.
-        self._keep_us = 0  # When the retention was last read.
+        self._cache: dict[str, StoredResource] = {}
+        self._retention_s: dict[str, int] = {}  # Retention by archive policy.
+        self._retention_loaded_us = 0  # When the retention was last read.
 
-    def knows(self, resource: MeteredResource) -> bool:
+    def is_cached(self, resource: MeteredResource) -> bool:
         """Return True if the resource is in this process's cache."""
-        return resource.id in self._held
+        return resource.id in self._cache
 
     async def write(self, samples: Sequence[ResourceSample]) -> None:
         """Store samples, creating resources and metrics as needed.
@@ -125,78 +125,84 @@ class ResourceRegistry:
 
     async def write_late(self, samples: Sequence[ResourceSample]) -> None:
         """Store samples of since-changed or deleted resources, in existing metrics only."""
-        await self._see([sample for sample in samples if sample.thing.id not in self._held])
+        await self._refresh_resources(
+            [sample for sample in samples if sample.resource.id not in self._cache]
+        )
         await self._write(samples)
 
     async def _write(self, samples: Sequence[ResourceSample]) -> None:
         points = [
             (metric, sample.taken_us * 1000, sample.values[name])
             for sample in samples
-            if (stored := self._held.get(sample.thing.id)) is not None
+            if (stored := self._cache.get(sample.resource.id)) is not None
             for name, metric in stored.metrics.items()
             if name in sample.values
         ]
-        await self._see_policies({metric.policy for metric, _, _ in points})
+        await self._refresh_policies({metric.policy for metric, _, _ in points})
         batch = {
-            metric.id: Incoming([taken_ns], [value], self._keep_s[metric.policy])
+            metric.id: Incoming([taken_ns], [value], self._retention_s[metric.policy])
             for metric, taken_ns, value in points
-            if metric.policy in self._keep_s
+            if metric.policy in self._retention_s
         }
         if batch:
             await self._service.measures.write(batch)
 
-    async def _see_policies(self, policy_names: Collection[str] = ()) -> None:
+    async def _refresh_policies(self, policy_names: Collection[str] = ()) -> None:
         """Reload the policies' retention if it is stale or lacks a requested policy."""
         now_us = self._service.now_us()
-        is_known = self._keep_s and self._keep_s.keys() >= set(policy_names)
-        if is_known and abs(now_us - self._keep_us) < SURE_US:
+        is_known = self._retention_s and self._retention_s.keys() >= set(policy_names)
+        if is_known and abs(now_us - self._retention_loaded_us) < CACHE_TTL_US:
             return
         async with self._service.database.read() as db:
             policy_rows = await rows.fetch_all(db, sa.select(POLICIES))
-        self._keep_s = {row["name"]: archive_policy.retention_s(row) for row in policy_rows}
-        self._keep_us = now_us
+        self._retention_s = {row["name"]: archive_policy.retention_s(row) for row in policy_rows}
+        self._retention_loaded_us = now_us
         # Evict stale entries; active resources are reloaded before they get this old.
-        for name, stored in list(self._held.items()):
-            if abs(now_us - stored.seen_us) > 2 * SURE_US:
-                del self._held[name]
+        for name, stored in list(self._cache.items()):
+            if abs(now_us - stored.seen_us) > 2 * CACHE_TTL_US:
+                del self._cache[name]
 
     # -- Database rows ----------------------------------------------------------------------------
 
     def _is_current(self, sample: ResourceSample) -> bool:
-        stored = self._held.get(sample.thing.id)
-        if stored is None or abs(self._service.now_us() - stored.seen_us) > SURE_US:
+        stored = self._cache.get(sample.resource.id)
+        if stored is None or abs(self._service.now_us() - stored.seen_us) > CACHE_TTL_US:
             return False
-        if not stored.yields_to(sample.thing):
+        if not stored.yields_to(sample.resource):
             return True
-        return stored.is_up_to_date(sample.thing) and sample.values.keys() <= stored.metrics.keys()
+        return (
+            stored.is_up_to_date(sample.resource) and sample.values.keys() <= stored.metrics.keys()
+        )
 
-    async def _see(self, samples: Sequence[ResourceSample]) -> None:
+    async def _refresh_resources(self, samples: Sequence[ResourceSample]) -> None:
         if samples:
             async with self._service.database.read() as db:
-                await self._read(db, [sample.thing.id for sample in samples])
+                await self._read(db, [sample.resource.id for sample in samples])
 
     async def _read(self, db: Connection, ids: Sequence[str]) -> None:
         resource_rows = await resources.by_ids(db, ids)
         metrics_of = await metrics.of_resources(db, ids)
         for name in ids:
-            self._held.pop(name, None)
+            self._cache.pop(name, None)
         for row in resource_rows:
             metrics_by_name = {
                 metric_row["name"]: Metric(metric_row["id"], metric_row["archive_policy_name"])
                 for metric_row in metrics_of.get(row["id"], ())
                 if metric_row["creator_user_id"] == SERVICE.user_id
             }
-            self._held[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
+            self._cache[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
 
     async def _ensure_resources(self, samples: Sequence[ResourceSample]) -> None:
         unsure = [sample for sample in samples if not self._is_current(sample)]
-        await self._see(unsure)
+        await self._refresh_resources(unsure)
         new = list(
-            {sample.thing.id: sample for sample in unsure if not self._is_current(sample)}.values()
+            {
+                sample.resource.id: sample for sample in unsure if not self._is_current(sample)
+            }.values()
         )
-        for at in range(0, len(new), AT_ONCE):
-            batch = new[at : at + AT_ONCE]
-            ids = [sample.thing.id for sample in batch]
+        for at in range(0, len(new), BATCH_SIZE):
+            batch = new[at : at + BATCH_SIZE]
+            ids = [sample.resource.id for sample in batch]
             lost: list[str] = []
             try:
                 async with self._service.database.write() as db:
@@ -208,16 +214,16 @@ class ResourceRegistry:
             except BaseException:
                 # The transaction may not have committed, so drop the rows cached within it.
                 for name in ids:
-                    self._held.pop(name, None)
+                    self._cache.pop(name, None)
                 raise
-            await metrics.forget(self._service, lost)
+            await metrics.delete_points(self._service, lost)
 
     async def _sync_resource(self, db: Connection, sample: ResourceSample) -> list[str]:
         """Create or update a resource and its metrics.
 
         Return the IDs of conflicting metrics that were deleted.
         """
-        resource, stored = sample.thing, self._held.get(sample.thing.id)
+        resource, stored = sample.resource, self._cache.get(sample.resource.id)
         lost: list[str] = []
         if stored is not None and not stored.yields_to(resource):
             return lost
@@ -226,7 +232,7 @@ class ResourceRegistry:
             # remains.
             lost, stored = await resources.delete(db, [resource.id]), None
         if stored is not None and stored.row["project_id"] != resource.project_id:
-            await resources.leave_behind(self._service, db, stored.row)
+            await resources.archive_under_new_id(self._service, db, stored.row)
             stored = None
         facts = {
             "user_id": resource.user_id,
@@ -234,13 +240,13 @@ class ResourceRegistry:
             "attributes": resource.attributes,
         }
         if stored is None:
-            await self._need_type(db, resource.type)
+            await self._ensure_type(db, resource.type)
             new = {**facts, "id": (resource.name, resource.id), "started_us": resource.started_us}
-            await resources.create(self._service, db, {"name": resource.type}, MADE_BY, new)
+            await resources.create(self._service, db, {"name": resource.type}, CREATOR_COLUMNS, new)
         elif not stored.is_up_to_date(resource):
             row = stored.row
             if row["type"] != resource.type:
-                await self._need_type(db, resource.type)
+                await self._ensure_type(db, resource.type)
                 columns = {"type": resource.type}
                 await rows.update_where(db, RESOURCES, columns, RESOURCES.c.id == resource.id)
                 row = row | columns
@@ -251,7 +257,7 @@ class ResourceRegistry:
             lost += await self._add_metrics(db, resource.id, sorted(missing))
         return lost
 
-    async def _need_type(self, db: Connection, name: str) -> None:
+    async def _ensure_type(self, db: Connection, name: str) -> None:
         """Recreate a built-in resource type if an administrator has deleted it."""
         types = tables.resource_type
         if not await rows.count(db, types, types.c.name == name):
@@ -271,7 +277,7 @@ class ResourceRegistry:
         policy_names = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
         if POLICY not in policy_names:
             await rows.insert(db, POLICIES, {"name": POLICY, **settings.policy})
-            self._keep_us = 0
+            self._retention_loaded_us = 0
         new = []
         for name in names:
             policy = settings.policy_of(name)
@@ -280,7 +286,7 @@ class ResourceRegistry:
                 policy = POLICY
             new.append(
                 {
-                    **MADE_BY,
+                    **CREATOR_COLUMNS,
                     "id": self._service.new_id(),
                     "archive_policy_name": policy,
                     "resource_id": resource_id,
@@ -299,13 +305,13 @@ class ResourceRegistry:
         if row is not None and any(row[name] != value for name, value in desired.items()):
             async with self._service.database.write() as db:
                 await rows.update_where(db, POLICIES, desired, same)
-            self._keep_us = 0
+            self._retention_loaded_us = 0
 
-    async def forget(self) -> int:
+    async def purge_expired(self) -> int:
         """Delete a batch of ended resources past all retention, and return the count."""
-        await self._see_policies()
-        until_us = self._service.now_us() - max(self._keep_s.values()) * 1_000_000
-        old = (resources.CURRENT, OURS, RESOURCES.c.ended_us < until_us)
+        await self._refresh_policies()
+        until_us = self._service.now_us() - max(self._retention_s.values()) * 1_000_000
+        old = (resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us < until_us)
         return await self._remove(sa.select(RESOURCES.c.id).where(*old))
 
     async def purge_excess(self, which: sa.ColumnElement[bool], count_max: int) -> int:
@@ -316,30 +322,30 @@ class ResourceRegistry:
         """
         order = RESOURCES.c.ended_us.desc(), RESOURCES.c.id
         age = sa.func.row_number().over(partition_by=RESOURCES.c.project_id, order_by=order)
-        ended = resources.CURRENT, OURS, RESOURCES.c.ended_us.is_not(None), which
+        ended = resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_not(None), which
         ranked = sa.select(RESOURCES.c.id, age.label("age")).where(*ended).subquery()
         return await self._remove(sa.select(ranked.c.id).where(ranked.c.age > count_max))
 
     async def _remove(self, id_query: sa.Select[Any]) -> int:
-        batch_query = id_query.limit(AT_ONCE)
+        batch_query = id_query.limit(BATCH_SIZE)
         async with self._service.database.read() as db:
             if not (await db.execute(batch_query)).first():
                 return 0
         async with self._service.database.write() as db:
             names = list((await db.execute(batch_query)).scalars())
             lost = await resources.delete(db, names)
-        await metrics.forget(self._service, lost)
+        await metrics.delete_points(self._service, lost)
         return len(names)
 
     async def end(self, gone: Iterable[tuple[str, int]]) -> None:
         """Set the end time of resources, given (resource ID, end time) pairs."""
         ended = dict(gone)
         names = list(ended)
-        for at in range(0, len(names), AT_ONCE):
+        for at in range(0, len(names), BATCH_SIZE):
             async with self._service.database.write() as db:
-                for row in await resources.by_ids(db, names[at : at + AT_ONCE]):
+                for row in await resources.by_ids(db, names[at : at + BATCH_SIZE]):
                     if row["ended_us"] is None and row["creator_user_id"] == SERVICE.user_id:
                         ended_us = max(ended[row["id"]], row["started_us"])
                         change = {"ended_us": ended_us, "attributes": {}}
                         await resources.change(self._service, db, row, change)
-                        self._held.pop(row["id"], None)
+                        self._cache.pop(row["id"], None)

@@ -101,7 +101,7 @@ async def owned(
         if reading.server_id in host_servers
         and (reading.kind == SERVER or (reading.server_id, reading.kind, reading.part) in parts)
     ]
-    left = await _had(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
+    left = await _previously_hosted(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
     then = [
         (to_resource(left[reading.server_id], reading.kind, reading.part), reading)
         for reading in readings
@@ -110,7 +110,7 @@ async def owned(
     return HostResources(now, then)
 
 
-async def _had(
+async def _previously_hosted(
     db: Connection, host: str, taken_us: int, server_ids: Sequence[str]
 ) -> Mapping[str, Row]:
     """Return the moved or deleted servers that resource history places on the host."""

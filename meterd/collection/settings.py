@@ -21,10 +21,10 @@ from core.http.ssrf import Network
 from core.sql.rows import Row
 from core.telemetry.batches import Settings as HostSettings
 from meterd.collection import yaml_lines
-from meterd.collection.meters import LEVELS, OF_SERVERS, TRAFFIC, UNITS, names_of
+from meterd.collection.meters import LEVELS, SERVER_METERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
-from meterd.metrics.fault import InputFault, wrong_value
+from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.times import SECOND_NS
 from meterd.metrics.validators import Check, fields, integer, listed, mapping, span, text
 from meterd.metrics.validators import Path as Place
@@ -91,7 +91,7 @@ def _interval(value: Any, path: Place = ()) -> int:
     seconds = span(value, path) / SECOND_NS
     least, most = INTERVAL_S
     if not least <= seconds <= most or seconds != int(seconds):
-        raise wrong_value(f"the interval must be an integer from {least} to {most} seconds", path)
+        raise invalid_value(f"the interval must be an integer from {least} to {most} seconds", path)
     return int(seconds)
 
 
@@ -152,7 +152,7 @@ def _network(value: Any, path: Place) -> Network:
 
 CHECK = fields(
     {
-        "servers": fields({"interval": _interval, "meters": _meters_of(OF_SERVERS)}),
+        "servers": fields({"interval": _interval, "meters": _meters_of(SERVER_METERS)}),
         "levels": fields({"interval": _interval, "meters": _meters_of(LEVELS)}),
         "traffic": fields({"meters": _meters_of(TRAFFIC)}),
         "archive_policy": _policy,

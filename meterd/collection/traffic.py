@@ -17,8 +17,8 @@ from core.api.route import Route
 from core.sql import rows
 from core.telemetry.traffic import REPORT_BYTES_MAX, Report, Used
 from meterd.collection.host_calls import AHEAD_US_MAX, RULE
-from meterd.collection.meters import OF_ACCOUNTS, OF_BUCKETS
-from meterd.collection.pollsters import AT_ONCE, account_resource, bucket_resources
+from meterd.collection.meters import ACCOUNT_METERS, BUCKET_METERS
+from meterd.collection.pollsters import BATCH_SIZE, account_resource, bucket_resources
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
@@ -30,13 +30,13 @@ class TrafficCalls:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = ResourceRegistry(service, self._settings)
+        self._registry = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
         path = "/host/{host}/traffic"
-        return [Route("POST", path, RULE, self.take, 204, body_bytes_max=REPORT_BYTES_MAX)]
+        return [Route("POST", path, RULE, self.store_report, 204, body_bytes_max=REPORT_BYTES_MAX)]
 
-    async def take(self, call: ApiRequest) -> None:
+    async def store_report(self, call: ApiRequest) -> None:
         """Store a report idempotently, skipping accounts that are not projects."""
         call.allow()
         if not call.identity.speaks_for(call.variables["host"]):
@@ -51,24 +51,26 @@ class TrafficCalls:
         for entry in report.used if self._settings.now().traffic else ():
             by_project.setdefault(entry.project_id, []).append(entry)
         names, samples = sorted(by_project), list[ResourceSample]()
-        for at in range(0, len(names), AT_ONCE):
+        for at in range(0, len(names), BATCH_SIZE):
             async with self._service.database.read() as db:
                 project_rows = await rows.filter_in(
-                    db, identity.project, "id", names[at : at + AT_ONCE]
+                    db, identity.project, "id", names[at : at + BATCH_SIZE]
                 )
             for row in project_rows:
-                samples += await self._of_project(by_project[row["id"]], report.taken_us)
-        for at in range(0, len(samples), AT_ONCE):
-            await self._register.write(
-                [sample for sample in samples[at : at + AT_ONCE] if sample.values]
+                samples += await self._project_samples(by_project[row["id"]], report.taken_us)
+        for at in range(0, len(samples), BATCH_SIZE):
+            await self._registry.write(
+                [sample for sample in samples[at : at + BATCH_SIZE] if sample.values]
             )
 
-    async def _of_project(self, entries: Sequence[Used], taken_us: int) -> list[ResourceSample]:
+    async def _project_samples(
+        self, entries: Sequence[Used], taken_us: int
+    ) -> list[ResourceSample]:
         """Return samples for a project's total and its buckets, or raise Unavailable."""
         project_id, fetch_account = entries[0].project_id, self._service.account_of
         by_bucket = {entry.bucket: entry for entry in entries if entry.bucket}
         resources_by_bucket = bucket_resources(project_id, by_bucket, taken_us)
-        if not all(map(self._register.knows, resources_by_bucket.values())):
+        if not all(map(self._registry.is_cached, resources_by_bucket.values())):
             existing_buckets = (
                 (await fetch_account(project_id)).buckets if fetch_account is not None else {}
             )
@@ -77,9 +79,9 @@ class TrafficCalls:
                 for name, resource in resources_by_bucket.items()
                 if name in existing_buckets
             }
-        totals = [self._sum(account_resource(project_id, taken_us), OF_ACCOUNTS, entries)]
+        totals = [self._sum(account_resource(project_id, taken_us), ACCOUNT_METERS, entries)]
         return totals + [
-            self._sum(bucket_resource, OF_BUCKETS, [by_bucket[name]])
+            self._sum(bucket_resource, BUCKET_METERS, [by_bucket[name]])
             for name, bucket_resource in resources_by_bucket.items()
         ]
 

@@ -18,7 +18,7 @@ from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resource_history, resources, selection
 from meterd.metrics.fault import InputFault, MetricFault
 from meterd.metrics.operations import Reader, Reference
-from meterd.metrics.reading import MeasuresQuery, Referred, answered, job_of
+from meterd.metrics.reading import MeasuresQuery, ReferencedMetric, job_of, require_result
 from meterd.metrics.validators import body_of, fields, text, uuid_text
 from meterd.service import Service
 
@@ -42,7 +42,7 @@ class AggregateQuery(NamedTuple):
     groups: list[str]
     details: bool
 
-    def nothing(self) -> MetricFault:
+    def no_match_error(self) -> MetricFault:
         """Return the error for a query whose references match no metric."""
         return metrics.no_such_metric(sorted({name for name, _ in self.references}))
 
@@ -70,14 +70,14 @@ class Aggregates:
         groups = sorted(set(arguments.get_all(call, "groupby")))
         question = AggregateQuery(operations, list(reader.references), about, groups, details)
         if "resource_type" not in body and "search" not in body:
-            return await self._of_ids(call, question)
+            return await self._aggregate_by_ids(call, question)
         for name in ("resource_type", "search"):
             if name not in body:
                 raise InputFault("required key not provided", (name,))
-        work = self._of_history if history and groups else self._of_resources
+        work = self._aggregate_history if history and groups else self._aggregate_by_search
         return await work(call, question, body)
 
-    async def _of_ids(self, call: ApiRequest, question: AggregateQuery) -> Any:
+    async def _aggregate_by_ids(self, call: ApiRequest, question: AggregateQuery) -> Any:
         references = question.references
         names = [uuid_text(name) or "" for name, _ in references]
         if "" in names:
@@ -88,7 +88,7 @@ class Aggregates:
             description = {"reason": "Provided metrics don't exists", "detail": missing}
             raise MetricFault(404, {"cause": "Unknown metrics", **description})
         referred = [
-            Referred(
+            ReferencedMetric(
                 selected.metrics[name], selected.policy_of(selected.metrics[name]), key[1], key
             )
             for name, key in zip(names, references, strict=True)
@@ -105,22 +105,24 @@ class Aggregates:
 
     async def _calculate(self, jobs: list[dict[str, Any]]) -> list[Any]:
         results: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
-        return [answered(result) for result in results]
+        return [require_result(result) for result in results]
 
-    async def _of_resources(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
-        kind, resource_rows = await selection.searched(
+    async def _aggregate_by_search(
+        self, call: ApiRequest, question: AggregateQuery, body: Row
+    ) -> Any:
+        kind, resource_rows = await selection.search_resources(
             self._service, call, body["resource_type"], body["search"], question.groups
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, resource_rows)
-            by_resource = await selection.referred(db, resource_rows, question.references)
-        parts: list[tuple[dict[str, Any], list[Referred]]] = []
+            by_resource = await selection.referenced_metrics(db, resource_rows, question.references)
+        parts: list[tuple[dict[str, Any], list[ReferencedMetric]]] = []
         for group, members in groupby(resource_views, partial(group_of, question.groups)):
             referred = [reference for member in members for reference in by_resource[member["id"]]]
             if referred:
                 parts.append((group, referred))
         if not parts:
-            raise question.nothing()
+            raise question.no_match_error()
         selection.check_size([referred for _, referred in parts])
         answers = await self._calculate(
             [
@@ -136,9 +138,11 @@ class Aggregates:
             bodies.append({"group": group, "measures": measures})
         return bodies if question.groups else bodies[0]["measures"]
 
-    async def _of_history(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
+    async def _aggregate_history(
+        self, call: ApiRequest, question: AggregateQuery, body: Row
+    ) -> Any:
         """Aggregate by group, counting each resource in the group it had at each time."""
-        kind, revision_rows = await selection.searched(
+        kind, revision_rows = await selection.search_resources(
             self._service,
             call,
             body["resource_type"],
@@ -148,7 +152,9 @@ class Aggregates:
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, revision_rows)
-            metrics_by_resource = await selection.referred(db, revision_rows, question.references)
+            metrics_by_resource = await selection.referenced_metrics(
+                db, revision_rows, question.references
+            )
         parts = []
         for group, periods in resource_history.grouped(
             revision_rows, resource_views, question.groups, question.about
@@ -181,14 +187,14 @@ class Aggregates:
         answers = await self._service.measures.calculate("metric.history", request)
         bodies = []
         for (group, _, referred), result in zip(parts, answers, strict=True):
-            aggregated = answered(result)["aggregated"]
+            aggregated = require_result(result)["aggregated"]
             if aggregated != b"[]":
                 measures: dict[str, Any] = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
                 if question.details:
                     measures["references"] = _references(resource_views, referred)
                 bodies.append({"group": group, "measures": measures})
         if not bodies:
-            raise question.nothing()
+            raise question.no_match_error()
         return bodies
 
 
@@ -202,7 +208,7 @@ def _owner(row: Row | None) -> dict[str, Any] | None:
 
 
 def _references(
-    resource_views: Sequence[dict[str, Any]], referred: Sequence[Referred]
+    resource_views: Sequence[dict[str, Any]], referred: Sequence[ReferencedMetric]
 ) -> list[dict[str, Any]]:
     """Return the resources that own the referenced metrics."""
     names = {reference.resource["id"] for reference in referred if reference.resource is not None}
@@ -213,7 +219,7 @@ def _references(
     ]
 
 
-def _measures(result: Any, referred: Sequence[Referred]) -> dict[str, Any]:
+def _measures(result: Any, referred: Sequence[ReferencedMetric]) -> dict[str, Any]:
     """Return the aggregated series, or each series by resource, name and method."""
     if "aggregated" in result:
         return {"aggregated": msgspec.Raw(result["aggregated"])}

@@ -35,7 +35,7 @@ __all__ = ["PREFIX", "create_app", "prepare", "routes_of", "sweep"]
 
 PREFIX = "/metric"
 SLASHES = re.compile("/{2,}")
-NOT_BUILT = ("/v1/influxdb", "/v1/prometheus")
+NOT_IMPLEMENTED = ("/v1/influxdb", "/v1/prometheus")
 JSON_TYPES = frozenset({"application/json", "application/*", "*/*"})
 PAGE_TYPES = frozenset({"text/html", "text/*", "*/*"})
 # Smaller responses are spaced like Gnocchi's, because users' scripts search the text.
@@ -123,7 +123,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return MetricApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_BUILT),
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.metric_policy,
         authenticate=authenticate,

@@ -18,7 +18,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy
-from meterd.metrics.fault import MetricFault, wrong_value
+from meterd.metrics.fault import MetricFault, invalid_value
 from meterd.metrics.validators import body_of, fields, integer, listed, span, text
 from meterd.service import Service
 
@@ -38,11 +38,11 @@ SPANS = listed(
 
 def _method(value: Any, path: tuple[Any, ...]) -> str:
     if not isinstance(value, str) or value not in archive_policy.CHOICES:
-        raise wrong_value("not a valid value", path)
+        raise invalid_value("not a valid value", path)
     return value
 
 
-GIVEN = fields(
+CREATE_BODY = fields(
     {
         "name": text(255, 1),
         "back_window": integer(0),
@@ -114,7 +114,7 @@ class ArchivePolicies:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy."""
         call.allow()
-        body = GIVEN(body_of(call), ())
+        body = CREATE_BODY(body_of(call), ())
         methods = body.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
         try:
             definition = archive_policy.definition_of(body["definition"])
@@ -137,9 +137,9 @@ class ArchivePolicies:
         """Return one archive policy."""
         call.allow()
         async with self._database.read() as db:
-            return archive_policy.render_policy(await self._one(db, call))
+            return archive_policy.render_policy(await self._load_addressed(db, call))
 
-    async def _one(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
         row = await get_policy(db, name)
         if row is None:
@@ -150,10 +150,10 @@ class ArchivePolicies:
         """Change a policy's point counts or back window. Granularities cannot change."""
         call.allow()
         async with self._database.read() as db:
-            await self._one(db, call)
+            await self._load_addressed(db, call)
         body = CHANGE(body_of(call), ())
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             try:
                 new = archive_policy.definition_of(body["definition"])
             except ValueError as error:
@@ -174,7 +174,7 @@ class ArchivePolicies:
         """Delete an archive policy that no metric or rule uses."""
         call.allow()
         async with self._database.write() as db:
-            name = (await self._one(db, call))["name"]
+            name = (await self._load_addressed(db, call))["name"]
             for table in (METRICS, RULES):
                 if await rows.count(db, table, table.c.archive_policy_name == name):
                     raise MetricFault(400, f"Archive policy {name} is still in use")

@@ -31,7 +31,7 @@ class Span(NamedTuple):
         """Retention before the newest point in nanoseconds, or None if unlimited."""
         return None if self.points is None else self.granularity * self.points
 
-    def shown(self) -> dict[str, Any]:
+    def render(self) -> dict[str, Any]:
         """Return the API representation of the span."""
         timespan = self.timespan
         return {
@@ -116,7 +116,7 @@ def render_policy(row: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "name": row["name"],
         "back_window": row["back_window"],
-        "definition": [span.shown() for span in spans_of(row)],
+        "definition": [span.render() for span in spans_of(row)],
         "aggregation_methods": row["aggregation_methods"],
     }
 

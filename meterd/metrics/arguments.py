@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from core.api.call import ApiRequest
-from meterd.metrics.fault import MetricFault, wrong_argument
+from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.times import instant_ns, span_ns
 
 YES = frozenset({"t", "true", "on", "y", "yes", "1"})
@@ -35,7 +35,7 @@ def _read(call: ApiRequest, name: str, read: Callable[[str], Any], reason: str =
     try:
         return read(raw)
     except ValueError as error:
-        raise wrong_argument(name, reason or str(error)) from None
+        raise invalid_argument(name, reason or str(error)) from None
 
 
 def instant(call: ApiRequest, name: str, now_ns: int) -> int | None:

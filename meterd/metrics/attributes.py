@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.times import instant_ns, instant_text
 from meterd.metrics.validators import (
     Check,
@@ -28,7 +28,7 @@ Spec = dict[str, Any]  # Holds `type`, `required` and the type's limits.
 ATTRIBUTES_MAX = 100
 CHARS_MAX = 256
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_-]{0,62}", re.ASCII)
-TAKEN = frozenset(
+RESERVED_NAMES = frozenset(
     {
         *("id", "type", "metrics", "revision", "revision_start", "revision_end", "started_at"),
         *("ended_at", "user_id", "project_id", "created_by_user_id", "created_by_project_id"),
@@ -50,7 +50,7 @@ DEFAULTS: Mapping[str, Spec] = {
 
 def check_name(name: str) -> None:
     """Raise Fault 400 for a reserved or malformed attribute name."""
-    if name in TAKEN or not NAME.fullmatch(name):
+    if name in RESERVED_NAMES or not NAME.fullmatch(name):
         message = f"Invalid input: Resource attribute name {name[:80]} is invalid"
         raise MetricFault(400, message)
 
@@ -61,10 +61,10 @@ def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
     With `options`, it may include the `fill` value for existing resources.
     """
     if not isinstance(value, dict):
-        raise wrong_value("expected a dictionary", path)
+        raise invalid_value("expected a dictionary", path)
     kind = value.get("type")
     if not isinstance(kind, str) or kind not in LIMITS:
-        raise wrong_value("not a valid value", (*path, "type"))
+        raise invalid_value("not a valid value", (*path, "type"))
     validators = {"type": text(), "required": flag, **LIMITS[kind]}
     if options:
         validators["options"] = fields({"fill": lambda fill, _: fill})
@@ -84,9 +84,9 @@ def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
 def specs_of(value: Any, path: Path = ()) -> dict[str, Spec]:
     """Parse all attribute definitions of a resource type."""
     if not isinstance(value, dict):
-        raise wrong_value("expected a dictionary", path)
+        raise invalid_value("expected a dictionary", path)
     if len(value) > ATTRIBUTES_MAX:
-        raise wrong_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
+        raise invalid_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
     specs = {name: spec_of(item, (*path, name)) for name, item in value.items()}
     for name in specs:
         check_name(name)
@@ -111,9 +111,9 @@ def _between(least: float | None, most: float | None) -> Check:
     def check(value: Any, path: Path = ()) -> float | int:
         number: float | int = real(value, path)
         if least is not None and number < least:
-            raise wrong_value(f"value must be at least {least}", path)
+            raise invalid_value(f"value must be at least {least}", path)
         if most is not None and number > most:
-            raise wrong_value(f"value must be at most {most}", path)
+            raise invalid_value(f"value must be at most {most}", path)
         return number
 
     return check
@@ -126,7 +126,7 @@ def instant(now_ns: int) -> Check:
         try:
             return instant_ns(value, now_ns) // 1000
         except ValueError as error:
-            raise wrong_value(str(error), path) from None
+            raise invalid_value(str(error), path) from None
 
     return check
 

@@ -11,15 +11,15 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.metrics import creator, measures, metrics, quota, resources
 from meterd.metrics.arguments import flag
-from meterd.metrics.fault import MetricFault, wrong_value
+from meterd.metrics.fault import MetricFault, invalid_value
 from meterd.metrics.measures import Points, Reader
 from meterd.metrics.resource_id import id_by
 from meterd.metrics.validators import body_of, fields, identifier, mapping
 from meterd.service import Service
 
 METRICS_MAX = 10_000
-SHOWN_MAX = 100  # Missing items listed in an error.
-MADE_AT_ONCE = 100  # Metrics created per transaction.
+REPORTED_MAX = 100  # Missing items listed in an error.
+CREATE_BATCH_SIZE = 100  # Metrics created per transaction.
 
 
 def _any(value: Any, path: Any) -> Any:
@@ -27,13 +27,13 @@ def _any(value: Any, path: Any) -> Any:
     return value
 
 
-WITH_MORE = fields({**metrics.DEFINITION, "measures": _any}, ("measures",))
+DEFINITION_WITH_MEASURES = fields({**metrics.DEFINITION, "measures": _any}, ("measures",))
 
 
 def _metric_entry(value: Any, path: tuple[Any, ...]) -> Row:
     """Parse a list of measures, or an object with measures and a metric definition."""
     if isinstance(value, dict):
-        entry: Row = WITH_MORE(value, path)
+        entry: Row = DEFINITION_WITH_MEASURES(value, path)
         return entry
     return {"measures": value}
 
@@ -62,19 +62,19 @@ class Batches:
         """Raise Fault 403 unless the caller may post measures to every metric."""
         owners = await self._owners(db, metric_rows)
         for row in metric_rows:
-            call.allow(None, metrics.facts(row, owners.get(row["resource_id"])))
+            call.allow(None, metrics.policy_target(row, owners.get(row["resource_id"])))
 
     async def by_id(self, call: ApiRequest) -> None:
         """Store measures from a body of the form `{metric ID: [measure, …]}`."""
         body = mapping(identifier, _any, METRICS_MAX)(body_of(call), ())
         async with self._database.read() as db:
             metrics_by_id = {
-                row["id"]: row for row in await metrics.in_pieces(db, "id", list(body))
+                row["id"]: row for row in await metrics.fetch_in_batches(db, "id", list(body))
             }
             missing = sorted(set(body) - set(metrics_by_id))
             if missing:
                 call.absence_is_open = True
-                raise MetricFault(400, f"Unknown metrics: {', '.join(missing[:SHOWN_MAX])}")
+                raise MetricFault(400, f"Unknown metrics: {', '.join(missing[:REPORTED_MAX])}")
             await self._allow(db, call, list(metrics_by_id.values()))
             policies = await metrics.policies_of(db, metrics_by_id.values())
         if not body:
@@ -101,14 +101,14 @@ class Batches:
         inner = mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
         body = mapping(resolve_resource_id, inner, METRICS_MAX)(body_of(call), ())
         if sum(map(len, body.values())) > METRICS_MAX:
-            raise wrong_value(f"more than {METRICS_MAX} metrics in one request", ())
+            raise invalid_value(f"more than {METRICS_MAX} metrics in one request", ())
         reader = Reader(self._service.now_us() * 1000)
         points = {
             (owner, name): await reader.points(entry["measures"], (owner, name))
             for owner, entries in body.items()
             for name, entry in entries.items()
         }
-        metrics_by_key = await self._found(call, body, original)
+        metrics_by_key = await self._resolve_metrics(call, body, original)
         async with self._database.read() as db:
             await self._allow(db, call, list(metrics_by_key.values()))
             policies = await metrics.policies_of(db, metrics_by_key.values())
@@ -120,7 +120,7 @@ class Batches:
         }
         await measures.store_points(self._service, by_id, policies, points_by_id)
 
-    async def _found(
+    async def _resolve_metrics(
         self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
     ) -> dict[tuple[str, str], Row]:
         """Return the metrics named in a body, creating missing ones if requested.
@@ -129,19 +129,19 @@ class Batches:
             Fault: 400 if a metric is missing and `create_metrics` is not set.
         """
         async with self._database.read() as db:
-            metrics_by_key, missing = await self._look(db, body)
+            metrics_by_key, missing = await self._find_existing(db, body)
         if missing and not flag(call, "create_metrics"):
             missing_names = ", ".join(
-                sorted(f"{owner}/{name}" for owner, name in missing)[:SHOWN_MAX]
+                sorted(f"{owner}/{name}" for owner, name in missing)[:REPORTED_MAX]
             )
             raise MetricFault(400, f"Unknown metrics: {missing_names}")
         async with self._database.read() as db:
             await self._resources(db, call, missing, original)
-        for at in range(0, len(missing), MADE_AT_ONCE):
+        for at in range(0, len(missing), CREATE_BATCH_SIZE):
             batch: dict[str, dict[str, Row]] = {}
-            for owner, name in missing[at : at + MADE_AT_ONCE]:
+            for owner, name in missing[at : at + CREATE_BATCH_SIZE]:
                 batch.setdefault(owner, {})[name] = body[owner][name]
-            metrics_by_key |= await self._made(call, batch, original)
+            metrics_by_key |= await self._create_metrics(call, batch, original)
         return metrics_by_key
 
     @staticmethod
@@ -157,25 +157,25 @@ class Batches:
             if owner not in resources_by_id
         ]
         if lost:
-            raise MetricFault(400, {"cause": "Unknown resources", "detail": lost[:SHOWN_MAX]})
+            raise MetricFault(400, {"cause": "Unknown resources", "detail": lost[:REPORTED_MAX]})
         for row in resources_by_id.values():
-            call.allow("update resource", resources.facts(row))
+            call.allow("update resource", resources.policy_target(row))
 
-    async def _made(
+    async def _create_metrics(
         self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
     ) -> dict[tuple[str, str], Row]:
         """Create a batch of metrics, reusing any that were created concurrently."""
         async with self._database.write() as db:
             await quota.check(db, call)
-            existing, missing = await self._look(db, body)
+            existing, missing = await self._find_existing(db, body)
             await self._resources(db, call, missing, original)
             made_by = creator.creator_columns(call.identity)
-            new = [metrics.New(name, owner, body[owner][name]) for owner, name in missing]
+            new = [metrics.NewMetric(name, owner, body[owner][name]) for owner, name in missing]
             created = await metrics.create(self._service, db, made_by, new)
         return existing | dict(zip(missing, created, strict=True))
 
     @staticmethod
-    async def _look(
+    async def _find_existing(
         db: Connection, body: dict[str, dict[str, Row]]
     ) -> tuple[dict[tuple[str, str], Row], list[tuple[str, str]]]:
         """Return the existing metrics by (resource ID, name), and the missing keys."""

@@ -32,7 +32,7 @@ POLICIES = {  # Values are (granularity, timespan) pairs in seconds, methods and
 RULE = {"name": "default", "metric_pattern": "*", "archive_policy_name": "low"}
 
 
-def _needed(*names: str) -> dict[str, Any]:
+def _required_strings(*names: str) -> dict[str, Any]:
     return {name: {"type": "string", "max_length": 255} for name in names}
 
 
@@ -44,13 +44,13 @@ def _other(kind: str, *names: str) -> dict[str, Any]:
     return {name: {"type": kind, "required": False} for name in names}
 
 
-PART_OF_SERVER = {**_needed("name"), "instance_id": {"type": "uuid"}}
-ON_HOST = {**_needed("host_name"), **_text("device_name")}
+PART_OF_SERVER = {**_required_strings("name"), "instance_id": {"type": "uuid"}}
+ON_HOST = {**_required_strings("host_name"), **_text("device_name")}
 TYPES: dict[str, dict[str, Any]] = {
     GENERIC: {},
-    "image": {**_needed("name"), **_text("container_format", "disk_format")},
+    "image": {**_required_strings("name"), **_text("container_format", "disk_format")},
     "instance": {
-        **_needed("flavor_id", "display_name", "flavor_name"),
+        **_required_strings("flavor_id", "display_name", "flavor_name"),
         **_text("image_ref", "host", "server_group", "availability_zone"),
         **_other("datetime", "launched_at", "created_at", "deleted_at"),
     },
@@ -62,17 +62,17 @@ TYPES: dict[str, dict[str, Any]] = {
     },
     "swift_account": _text("storage_policy"),
     **{name: {} for name in ("ceph_account", "network", "identity", "ipmi", "stack")},
-    "host": _needed("host_name"),
+    "host": _required_strings("host_name"),
     "host_network_interface": ON_HOST,
     "host_disk": ON_HOST,
-    "nova_compute": _needed("host_name"),
+    "nova_compute": _required_strings("host_name"),
     "manila_share": {
-        **_needed("host", "status"),
+        **_required_strings("host", "status"),
         **_text("name", "protocol", "availability_zone"),
     },
     "volume_provider": {},
-    "volume_provider_pool": _needed("provider"),
-    "ipmi_sensor": _needed("node"),
+    "volume_provider_pool": _required_strings("provider"),
+    "ipmi_sensor": _required_strings("node"),
     "loadbalancer": _text("name", "availability_zone", "vip_address", "provider"),
     "dns_zone": _text("zone_name", "email", "zone_type", "pool_id"),
     "volume_service": _text("host", "binary", "zone", "status"),

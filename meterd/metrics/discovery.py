@@ -9,7 +9,7 @@ from core.api.route import OWN, PUBLIC, Route
 from meterd.metrics.archive_policy import METHODS
 from meterd.metrics.arguments import flag
 
-SPOKEN = "4.7.1"  # Gnocchi version reported to clients. Ceilometer requires 4.2 or later.
+GNOCCHI_VERSION = "4.7.1"  # Gnocchi version reported to clients. Ceilometer requires 4.2 or later.
 PARTS = (
     *("aggregates", "aggregation", "archive_policy", "archive_policy_rule", "batch"),
     *("capabilities", "metric", "resource", "resource_type", "search", "status"),
@@ -33,7 +33,7 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
     """Return the API version and the build number."""
     links = [{"rel": "self", "href": call.url("v1", "")}]
     version = {"id": "v1.0", "status": "CURRENT", "updated": "2015-03-19", "links": links}
-    return {"build": SPOKEN, "versions": [version]}
+    return {"build": GNOCCHI_VERSION, "versions": [version]}
 
 
 async def parts(call: ApiRequest) -> dict[str, Any]:

@@ -46,13 +46,13 @@ class InputFault(MetricFault):
         self.path = tuple(path)
 
 
-def wrong_value(reason: str, path: Sequence[Any]) -> InputFault:
+def invalid_value(reason: str, path: Sequence[Any]) -> InputFault:
     """Return an InputFault for an invalid value, worded as Gnocchi's clients expect."""
     inside = " for dictionary value" if path and isinstance(path[-1], str) else ""
     return InputFault(reason + inside, path)
 
 
-def wrong_argument(name: str, reason: str) -> MetricFault:
+def invalid_argument(name: str, reason: str) -> MetricFault:
     """Return a 400 Fault for an invalid query parameter."""
     return MetricFault(400, {"cause": "Argument value error", "detail": name, "reason": reason})
 

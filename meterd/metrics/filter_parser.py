@@ -62,7 +62,7 @@ class _Reader:
     def peek(self) -> Token:
         return self._tokens[self._at] if self._at < len(self._tokens) else END
 
-    def take(self, *candidates: str) -> bool:
+    def accept(self, *candidates: str) -> bool:
         """Consume the next token and return True if it is one of the candidates."""
         kind, text = self.peek()
         if kind in {"word", "sign"} and text in candidates:
@@ -75,26 +75,26 @@ class _Reader:
             400, f"Invalid filter: Expected {expected}, found '{self.peek()[1][:80]}'"
         )
 
-    def either(self, depth: int) -> Any:
-        parts = [self.both(depth)]
-        while self.take("or", "\N{LOGICAL OR}"):
-            parts.append(self.both(depth))
+    def disjunction(self, depth: int) -> Any:
+        parts = [self.conjunction(depth)]
+        while self.accept("or", "\N{LOGICAL OR}"):
+            parts.append(self.conjunction(depth))
         return parts[0] if len(parts) == 1 else {"or": parts}
 
-    def both(self, depth: int) -> Any:
-        parts = [self.single(depth)]
-        while self.take("and", "∧"):
-            parts.append(self.single(depth))
+    def conjunction(self, depth: int) -> Any:
+        parts = [self.comparison(depth)]
+        while self.accept("and", "∧"):
+            parts.append(self.comparison(depth))
         return parts[0] if len(parts) == 1 else {"and": parts}
 
-    def single(self, depth: int) -> Any:
+    def comparison(self, depth: int) -> Any:
         if depth > DEPTH_MAX:
             self.fail(f"at most {DEPTH_MAX} levels")
-        if self.take("not"):
-            return {"not": self.single(depth + 1)}
-        if self.take("("):
-            inner = self.either(depth + 1)
-            if not self.take(")"):
+        if self.accept("not"):
+            return {"not": self.comparison(depth + 1)}
+        if self.accept("("):
+            inner = self.disjunction(depth + 1)
+            if not self.accept(")"):
                 self.fail("')'")
             return inner
         kind, name = self.peek()
@@ -102,16 +102,16 @@ class _Reader:
             self.fail("a name")
         self._at += 1
         operator = self.peek()[1]
-        if not self.take(*OPERATORS):
+        if not self.accept(*OPERATORS):
             self.fail("an operator")
         return {operator: {name.strip("\"'"): self.value()}}
 
     def value(self) -> Any:
-        if not self.take("["):
+        if not self.accept("["):
             return self.term()
         items: list[Any] = []
-        while not self.take("]"):
-            if items and not self.take(","):
+        while not self.accept("]"):
+            if items and not self.accept(","):
                 self.fail("',' or ']'")
             items.append(self.term())
         return items
@@ -131,7 +131,7 @@ class _Reader:
 def tree_of(text: str) -> Any:
     """Parse a filter string into a search tree, or raise Fault 400."""
     reader = _Reader(tokens_of(text))
-    tree = reader.either(0)
+    tree = reader.disjunction(0)
     if reader.peek() is not END:
         reader.fail("end of text")
     return tree

@@ -19,13 +19,13 @@ from meterd.metrics import arguments, metrics, reading, resources, selection
 from meterd.metrics.aggregate_routes import BODY_BYTES_MAX, group_of
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import ACROSS
-from meterd.metrics.reading import Referred, answered, job_of
+from meterd.metrics.reading import ReferencedMetric, job_of, require_result
 from meterd.metrics.resource_routes import filter_of
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.selection import SelectedMetrics
 from meterd.metrics.times import seconds_of, span_ns
 from meterd.metrics.validators import body_of, identifier, listed
-from meterd.metrics.value_query import checked
+from meterd.metrics.value_query import validate_query
 from meterd.service import Service
 
 IDS = listed(identifier, most=selection.METRICS_MAX)
@@ -54,10 +54,10 @@ class LegacyAggregation:
         raw_ids = (
             arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
         )
-        selected = await self._named(call, raw_ids)
+        selected = await self._load_metrics(call, raw_ids)
         return await self._across(call, selected, list(selected.metrics.values()))
 
-    async def _named(self, call: ApiRequest, raw_ids: Any) -> SelectedMetrics:
+    async def _load_metrics(self, call: ApiRequest, raw_ids: Any) -> SelectedMetrics:
         """Return metrics by their IDs, or raise Fault 400, 403 or 404."""
         names = IDS(raw_ids, ())
         selected = await selection.by_ids(self._service, call, names)
@@ -74,7 +74,7 @@ class LegacyAggregation:
             await require_type(db, call.variables["type"])
         tree = filter_of(call) or {}
         try:
-            kind, resource_rows = await selection.searched(
+            kind, resource_rows = await selection.search_resources(
                 self._service, call, call.variables["type"], tree, groups
             )
         except MetricFault as fault:
@@ -126,7 +126,9 @@ class LegacyAggregation:
             return []
         if len(metric_rows) == 1:
             policy = selected.policy_of(metric_rows[0])
-            return msgspec.Raw(await reading.of_metric(self._service, call, metric_rows[0], policy))
+            return msgspec.Raw(
+                await reading.metric_measures(self._service, call, metric_rows[0], policy)
+            )
         for row in metric_rows:
             steps = list(reading.spans(selected.policy_of(row), about.granularity))
             has_method = method in selected.policy_of(row)["aggregation_methods"]
@@ -135,7 +137,7 @@ class LegacyAggregation:
         if again not in ACROSS:
             raise MetricFault(400, f"'{again[:80]}' cannot be used to aggregate across metrics")
         referred = [
-            Referred(row, selected.policy_of(row), method, (row["id"], method))
+            ReferencedMetric(row, selected.policy_of(row), method, (row["id"], method))
             for row in metric_rows
         ]
         selection.check_size([referred])
@@ -144,14 +146,14 @@ class LegacyAggregation:
             inner = ["resample", method, resample, inner]
         job = job_of(referred, ["aggregate", again, inner], about)
         (result,) = await self._service.measures.calculate("metric.aggregates", [job])
-        return msgspec.Raw(answered(result)["aggregated"])
+        return msgspec.Raw(require_result(result)["aggregated"])
 
     async def search(self, call: ApiRequest) -> Any:
         """Return the measures whose values match a query."""
-        selected = await self._named(call, arguments.get_all(call, "metric_id"))
+        selected = await self._load_metrics(call, arguments.get_all(call, "metric_id"))
         if not call.raw:
             raise MetricFault(400, "No query specified in body")
-        query = checked(body_of(call))
+        query = validate_query(body_of(call))
         window = {}
         for name in ("start", "stop"):
             try:

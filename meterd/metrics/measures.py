@@ -10,14 +10,14 @@ from typing import Any, NamedTuple
 from core.sql.rows import Row
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy
-from meterd.metrics.fault import wrong_value
+from meterd.metrics.fault import invalid_value
 from meterd.metrics.times import instants_ns
 from meterd.metrics.validators import Path
 from meterd.service import Service
 
 MEASURES_MAX = 20_000  # Per request.
 BODY_BYTES_MAX = 2 << 20
-AT_ONCE = 1000  # Measures parsed between yields to the event loop.
+BATCH_SIZE = 1000  # Measures parsed between yields to the event loop.
 
 
 class Points(NamedTuple):
@@ -44,13 +44,13 @@ class Reader:
     async def points(self, measures: Any, path: Path = ()) -> Points:
         """Parse one metric's `[{"timestamp", "value"}, …]`, or raise Fault 400."""
         if not isinstance(measures, list):
-            raise wrong_value("unexpected measures format", path)
+            raise invalid_value("unexpected measures format", path)
         self._count += len(measures)
         if self._count > MEASURES_MAX:
-            raise wrong_value(f"more than {MEASURES_MAX} measures in one request", path)
+            raise invalid_value(f"more than {MEASURES_MAX} measures in one request", path)
         parsed = Points([], [])
-        for at in range(0, len(measures), AT_ONCE):
-            self._add(parsed, measures[at : at + AT_ONCE], path)
+        for at in range(0, len(measures), BATCH_SIZE):
+            self._add(parsed, measures[at : at + BATCH_SIZE], path)
             await asyncio.sleep(0)
         return parsed
 
@@ -59,15 +59,15 @@ class Reader:
             stamps = [measure["timestamp"] for measure in measures]
             values = [measure["value"] for measure in measures]
         except (KeyError, TypeError):
-            raise wrong_value("unexpected measures format", path) from None
+            raise invalid_value("unexpected measures format", path) from None
         try:
             parsed.timestamps.extend(instants_ns(stamps, self._now_ns))
         except ValueError as error:
-            raise wrong_value(f"unexpected timestamp '{error}'", path) from None
+            raise invalid_value(f"unexpected timestamp '{error}'", path) from None
         try:
             parsed.values.extend(_value(raw_value) for raw_value in values)
         except (TypeError, ValueError, OverflowError):
-            raise wrong_value("unexpected measures value", path) from None
+            raise invalid_value("unexpected measures value", path) from None
 
 
 async def store_points(

@@ -24,8 +24,8 @@ RESOURCES = tables.resource
 
 TOP = "/v1/metric"
 ONE = f"{TOP}/{{metric_id}}"
-OF_RESOURCE = "/v1/resource/{type}/{id}/metric"
-NAMED = f"{OF_RESOURCE}/{{name}}"
+RESOURCE_METRICS_PATH = "/v1/resource/{type}/{id}/metric"
+NAMED_METRIC_PATH = f"{RESOURCE_METRICS_PATH}/{{name}}"
 FILTERS = ("id", "name", "unit", "archive_policy_name", "resource_id")
 
 
@@ -40,26 +40,28 @@ class Metrics:
         all_routes = [
             Route("GET", TOP, "list metric", self.index),
             Route("POST", TOP, "create metric", self.create, 201),
-            Route("GET", OF_RESOURCE, "get resource", self.of_resource),
-            Route("POST", OF_RESOURCE, "update resource", self.add, body_bytes_max=1 << 20),
+            Route("GET", RESOURCE_METRICS_PATH, "get resource", self.list_for_resource),
+            Route(
+                "POST", RESOURCE_METRICS_PATH, "update resource", self.add, body_bytes_max=1 << 20
+            ),
         ]
-        for metric_path in (ONE, NAMED):
+        for metric_path in (ONE, NAMED_METRIC_PATH):
             all_routes += [
                 Route("GET", metric_path, "get metric", self.show),
                 Route("DELETE", metric_path, "delete metric", self.delete, 204),
-                Route("GET", f"{metric_path}/measures", "get measures", self.measured),
+                Route("GET", f"{metric_path}/measures", "get measures", self.get_measures),
                 Route(
                     "POST",
                     f"{metric_path}/measures",
                     "post measures",
-                    self.measure,
+                    self.post_measures,
                     202,
                     body_bytes_max=measures.BODY_BYTES_MAX,
                 ),
             ]
         return all_routes
 
-    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row | None]:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row | None]:
         """Return the metric in the path and its resource, after checking policy."""
         metric_id = call.variables.get("metric_id")
         if metric_id is not None:
@@ -75,7 +77,7 @@ class Metrics:
             raise missing
         same = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
         owner = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
-        call.allow(None, metrics.facts(row, owner))
+        call.allow(None, metrics.policy_target(row, owner))
         return row, owner
 
     async def index(self, call: ApiRequest) -> ApiResponse:
@@ -128,7 +130,7 @@ class Metrics:
             marker = (await db.execute(same)).first()
             if marker is None:
                 raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-            conditions = [*conditions, paging.behind(keys, marker)]
+            conditions = [*conditions, paging.after_marker(keys, marker)]
         order = [part for key in keys for part in key.order()]
         statement = sa.select(METRICS).where(*conditions).order_by(*order)
         return await rows.fetch_all(db, statement.limit(page.limit))
@@ -155,11 +157,11 @@ class Metrics:
                 resource = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
                 if resource is None:
                     raise resources.no_such_resource(owner)
-                call.allow("update resource", resources.facts(resource))
+                call.allow("update resource", resources.policy_target(resource))
             made_by = creator.creator_columns(call.identity)
             try:
                 (row,) = await metrics.create(
-                    self._service, db, made_by, [metrics.New(name, owner, body)]
+                    self._service, db, made_by, [metrics.NewMetric(name, owner, body)]
                 )
             except MetricFault as fault:
                 if fault.status != 409:
@@ -173,7 +175,7 @@ class Metrics:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a metric with its archive policy and resource."""
         async with self._database.read() as db:
-            row, owner = await self._one(db, call)
+            row, owner = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
         body = metrics.render_metric(row, policies[row["archive_policy_name"]])
         del body["resource_id"]
@@ -184,9 +186,9 @@ class Metrics:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a metric and its measures."""
         async with self._database.write() as db:
-            row, _ = await self._one(db, call)
+            row, _ = await self._load_addressed(db, call)
             await rows.delete(db, METRICS, METRICS.c.id == row["id"])
-        await metrics.forget(self._service, [row["id"]])
+        await metrics.delete_points(self._service, [row["id"]])
 
     async def _render_resource_metrics(self, db: Connection, resource: Row) -> list[dict[str, Any]]:
         metric_rows = (await metrics.of_resources(db, [resource["id"]])).get(resource["id"], [])
@@ -195,40 +197,40 @@ class Metrics:
             metrics.render_metric(row, policies[row["archive_policy_name"]]) for row in metric_rows
         ]
 
-    async def of_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
+    async def list_for_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
         """List a resource's metrics."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
-            call.allow(None, resources.facts(resource))
+            call.allow(None, resources.policy_target(resource))
             return await self._render_resource_metrics(db, resource)
 
     async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Add metrics to a resource."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
-            call.allow(None, resources.facts(resource))
+            call.allow(None, resources.policy_target(resource))
         new_metrics = metrics.BY_NAME(body_of(call), ())
         async with self._database.write() as db:
             _, resource = await resources.addressed(db, call)
-            call.allow(None, resources.facts(resource))
+            call.allow(None, resources.policy_target(resource))
             await quota.check(db, call)
             await metrics.attach(self._service, db, resource, new_metrics)
             return await self._render_resource_metrics(db, resource)
 
-    async def measure(self, call: ApiRequest) -> None:
+    async def post_measures(self, call: ApiRequest) -> None:
         """Store measures for a metric."""
         async with self._database.read() as db:
-            row, _ = await self._one(db, call)
+            row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
         reader = measures.Reader(self._service.now_us() * 1000)
         points = await reader.points(body_of(call))
         await measures.store_points(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
-    async def measured(self, call: ApiRequest) -> bytes:
+    async def get_measures(self, call: ApiRequest) -> bytes:
         """Return a metric's aggregated measures as JSON."""
         async with self._database.read() as db:
-            row, _ = await self._one(db, call)
+            row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
-        return await reading.of_metric(
+        return await reading.metric_measures(
             self._service, call, row, policies[row["archive_policy_name"]]
         )

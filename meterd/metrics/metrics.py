@@ -19,7 +19,7 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy, creator
 from meterd.metrics.archive_policies import no_such_policy, policy_for, rules_in_order
-from meterd.metrics.fault import MetricFault, wrong_value
+from meterd.metrics.fault import MetricFault, invalid_value
 from meterd.metrics.validators import Check, Path, fields, mapping, text, uuid_text
 from meterd.service import Service
 
@@ -28,7 +28,7 @@ METRICS = tables.metric
 
 log = logging.getLogger("ringstack.metrics")
 
-AT_ONCE = 500
+BATCH_SIZE = 500
 METRICS_MAX = 200  # Per resource in one request.
 
 
@@ -36,7 +36,7 @@ def metric_name(value: Any, path: Path = ()) -> str:
     """Validate a metric name, or raise Fault 400."""
     name: str = text(255)(value, path)
     if "/" in name:
-        raise wrong_value("'/' is not supported in metric name", path)
+        raise invalid_value("'/' is not supported in metric name", path)
     return name
 
 
@@ -48,11 +48,13 @@ def _metric_spec(value: Any, path: Path) -> str | Row:
     if isinstance(value, dict):
         definition: Row = fields({**DEFINITION, "name": metric_name})(value, path)
         if definition.pop("name", path[-1]) != path[-1]:
-            raise wrong_value("the metric name must match its key in the resource", (*path, "name"))
+            raise invalid_value(
+                "the metric name must match its key in the resource", (*path, "name")
+            )
         return definition
     name = uuid_text(value)
     if name is None:
-        raise wrong_value("expected a dictionary", path)
+        raise invalid_value("expected a dictionary", path)
     return name
 
 
@@ -64,12 +66,12 @@ def no_such_metric(name: object, status: int = 404) -> MetricFault:
     return MetricFault(status, f"Metric {name} does not exist")
 
 
-def already(name: str, status: int = 409) -> MetricFault:
+def duplicate_name(name: str, status: int = 409) -> MetricFault:
     """Return the error for a duplicate metric name on a resource."""
     return MetricFault(status, f"Named metric {name} already exists")
 
 
-class New(NamedTuple):
+class NewMetric(NamedTuple):
     """Specification of a metric to create."""
 
     name: str | None
@@ -77,7 +79,9 @@ class New(NamedTuple):
     definition: Row  # Optional `archive_policy_name` and `unit`.
 
 
-async def create(service: Service, db: Connection, made_by: Row, specs: Sequence[New]) -> list[Row]:
+async def create(
+    service: Service, db: Connection, made_by: Row, specs: Sequence[NewMetric]
+) -> list[Row]:
     """Create metrics and return their rows.
 
     Raises:
@@ -104,7 +108,7 @@ async def create(service: Service, db: Connection, made_by: Row, specs: Sequence
         if policy not in existing_policies:
             raise no_such_policy(policy)
         if (spec.resource_id, spec.name) in used_names:
-            raise already(spec.name or "")
+            raise duplicate_name(spec.name or "")
         row = {
             **made_by,
             "id": service.new_id(),
@@ -118,7 +122,7 @@ async def create(service: Service, db: Connection, made_by: Row, specs: Sequence
     return new_rows
 
 
-async def _is_taken(db: Connection, resource_id: str, name: str) -> bool:
+async def _name_exists(db: Connection, resource_id: str, name: str) -> bool:
     same = (METRICS.c.resource_id == resource_id, METRICS.c.name == name)
     return await rows.count(db, METRICS, *same) > 0
 
@@ -132,7 +136,7 @@ async def attach(
     """
     made_by = {name: resource[name] for name in ("creator_user_id", "creator_project_id")}
     new = [
-        New(name, resource["id"], definition)
+        NewMetric(name, resource["id"], definition)
         for name, definition in specs.items()
         if isinstance(definition, dict)
     ]
@@ -146,25 +150,25 @@ async def attach(
             raise no_such_metric(spec, 400)
         if (row["resource_id"], row["name"]) == (resource["id"], name):
             continue
-        if await _is_taken(db, resource["id"], name):
-            raise already(name)
+        if await _name_exists(db, resource["id"], name):
+            raise duplicate_name(name)
         await rows.update(db, METRICS, spec, {"resource_id": resource["id"], "name": name})
 
 
 async def of_resources(db: Connection, resource_ids: Iterable[str]) -> dict[str, list[Row]]:
     """Return the metric rows of resources, by resource ID."""
     metrics_by_resource: dict[str, list[Row]] = {}
-    for row in await in_pieces(db, "resource_id", list(dict.fromkeys(resource_ids))):
+    for row in await fetch_in_batches(db, "resource_id", list(dict.fromkeys(resource_ids))):
         metrics_by_resource.setdefault(row["resource_id"], []).append(row)
     return metrics_by_resource
 
 
-async def in_pieces(db: Connection, column: str, values: Sequence[str]) -> list[Row]:
+async def fetch_in_batches(db: Connection, column: str, values: Sequence[str]) -> list[Row]:
     """Return the metrics whose `column` is in `values`, querying in batches."""
     metric_rows: list[Row] = []
-    for at in range(0, len(values), AT_ONCE):
+    for at in range(0, len(values), BATCH_SIZE):
         metric_rows += await rows.filter_in(
-            db, METRICS, column, values[at : at + AT_ONCE], "name", "id"
+            db, METRICS, column, values[at : at + BATCH_SIZE], "name", "id"
         )
     return metric_rows
 
@@ -173,8 +177,8 @@ async def policies_of(db: Connection, metrics: Iterable[Row]) -> dict[str, Row]:
     """Return the archive policies of the metrics, by name."""
     names = sorted({row["archive_policy_name"] for row in metrics})
     policy_rows: list[Row] = []
-    for at in range(0, len(names), AT_ONCE):
-        policy_rows += await rows.filter_in(db, POLICIES, "name", names[at : at + AT_ONCE])
+    for at in range(0, len(names), BATCH_SIZE):
+        policy_rows += await rows.filter_in(db, POLICIES, "name", names[at : at + BATCH_SIZE])
     return {row["name"]: row for row in policy_rows}
 
 
@@ -189,17 +193,17 @@ def render_metric(row: Row, policy: Row | None = None) -> dict[str, Any]:
     return body | {"archive_policy": archive_policy.render_policy(policy)}
 
 
-def facts(row: Row, resource: Row | None) -> dict[str, Any]:
+def policy_target(row: Row, resource: Row | None) -> dict[str, Any]:
     """Return the policy target for a metric."""
     owner = None if resource is None else resource["project_id"]
     return {**creator.creator_fields(row), "resource": {"project_id": owner}}
 
 
-async def forget(service: Service, metric_ids: Sequence[str]) -> None:
+async def delete_points(service: Service, metric_ids: Sequence[str]) -> None:
     """Delete the points of deleted metrics. If that fails, the sweep does it later."""
     try:
-        for at in range(0, len(metric_ids), AT_ONCE):
-            await service.measures.forget(metric_ids[at : at + AT_ONCE])
+        for at in range(0, len(metric_ids), BATCH_SIZE):
+            await service.measures.delete(metric_ids[at : at + BATCH_SIZE])
     except Unavailable as error:
         log.warning(
             "deletion of the points of %d removed metrics is deferred: %s", len(metric_ids), error
@@ -216,15 +220,15 @@ async def sweep(service: Service) -> int:
         Unavailable: The database or the meter daemon is unavailable.
     """
     removed, after = 0, ""
-    while metric_ids := await service.measures.metric_ids(after, AT_ONCE):
+    while metric_ids := await service.measures.metric_ids(after, BATCH_SIZE):
         after = metric_ids[-1]
         async with service.database.read() as db:
-            existing_ids = {row["id"] for row in await in_pieces(db, "id", metric_ids)}
+            existing_ids = {row["id"] for row in await fetch_in_batches(db, "id", metric_ids)}
             existing_ids |= {
                 row["id"] for row in await rows.filter_in(db, tables.series, "id", metric_ids)
             }
         lost = [metric_id for metric_id in metric_ids if metric_id not in existing_ids]
         if lost:
-            await service.measures.forget(lost)
+            await service.measures.delete(lost)
             removed += len(lost)
     return removed

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.validators import Path, integer, span
 
 DEPTH_MAX = 20
@@ -106,7 +106,7 @@ class Reader:
         """Validate and return an operation tree, or raise Fault 400."""
         tree = lists_of(value) if isinstance(value, str) else value
         if not isinstance(tree, list):
-            raise wrong_value(f"Expected a tuple/list, got a {type(tree)}", path)
+            raise invalid_value(f"Expected a tuple/list, got a {type(tree)}", path)
         validated = self._node(tree, path, 0)
         if not self.references:
             reason = "At least one 'metric' is required"
@@ -120,21 +120,21 @@ class Reader:
         try:
             number = float(value)
         except (TypeError, ValueError, OverflowError):
-            raise wrong_value("expected float", path) from None
+            raise invalid_value("expected float", path) from None
         return number
 
     def _node(self, node: list[Any], path: Path, depth: int) -> list[Any]:
         self._nodes += 1
         if depth > DEPTH_MAX or self._nodes > NODES_MAX:
-            raise wrong_value(f"more than {DEPTH_MAX} levels or {NODES_MAX} operations", path)
+            raise invalid_value(f"more than {DEPTH_MAX} levels or {NODES_MAX} operations", path)
         if not node:
-            raise wrong_value("Operation must not be empty", path)
+            raise invalid_value("Operation must not be empty", path)
         if len(node) < 2:
-            raise wrong_value("Operation need at least one argument", path)
+            raise invalid_value("Operation need at least one argument", path)
         name, *rest = node
         if name == "metric":
             return [name, *self._metrics(rest, path)]
-        wrong = wrong_value(f"'{str(name)[:80]}' operation invalid", path)
+        wrong = invalid_value(f"'{str(name)[:80]}' operation invalid", path)
         if not isinstance(name, str):
             raise wrong
         counts = {"aggregate": 2, "rolling": 3, "resample": 3, "clip": (2, 3)}
@@ -158,10 +158,10 @@ class Reader:
     def _metrics(self, rest: list[Any], path: Path) -> list[Any]:
         pairs = rest if isinstance(rest[0], list) else [rest]
         if len(pairs) + len(self.references) > METRICS_MAX:
-            raise wrong_value(f"more than {METRICS_MAX} metrics", path)
+            raise invalid_value(f"more than {METRICS_MAX} metrics", path)
         for pair in pairs:
             is_pair = isinstance(pair, list) and len(pair) == 2
             if not is_pair or not all(isinstance(part, str) and len(part) <= 255 for part in pair):
-                raise wrong_value("'metric' operation invalid", path)
+                raise invalid_value("'metric' operation invalid", path)
             self.references[pair[0], pair[1]] = None
         return rest

@@ -96,7 +96,7 @@ def keys_of(
     return list(keys_by_name.values())
 
 
-def behind(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
+def after_marker(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
     """Return the condition for rows that sort after the marker's values."""
     ways = [
         sa.and_(

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from core.api.call import ApiRequest
 from core.sql.rows import Row
 from meterd.metrics import archive_policy, arguments
-from meterd.metrics.fault import MetricFault, wrong_argument
+from meterd.metrics.fault import MetricFault, invalid_argument
 from meterd.metrics.operations import Reference
 from meterd.metrics.times import seconds_of
 from meterd.service import Service
@@ -28,7 +28,7 @@ class MeasuresQuery(NamedTuple):
     fill: float | str | None
 
 
-class Referred(NamedTuple):
+class ReferencedMetric(NamedTuple):
     """Metric referenced by an operation, with its archive policy.
 
     `resource` is set if the metric was found through its resource.
@@ -53,7 +53,7 @@ def parse_measures_query(service: Service, call: ApiRequest) -> MeasuresQuery:
     try:
         percent = None if overlap is None else float(overlap)
     except ValueError:
-        raise wrong_argument("needed_overlap", "Must be a number") from None
+        raise invalid_argument("needed_overlap", "Must be a number") from None
     return MeasuresQuery(
         arguments.instant(call, "start", now_ns),
         arguments.instant(call, "stop", now_ns),
@@ -72,7 +72,7 @@ def _fill(raw: str | None) -> float | str | None:
         message = (
             "Must be a float, 'dropna', 'null', 'ffill', 'bfill', 'full_ffill' or 'full_bfill'"
         )
-        raise wrong_argument("fill", message) from None
+        raise invalid_argument("fill", message) from None
 
 
 def spans(policy: Row, granularity: int | None) -> dict[int, int | None]:
@@ -102,7 +102,7 @@ def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) ->
     return {"id": metric["id"], "method": method, "spans": steps}
 
 
-async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
+async def metric_measures(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
     """Return one metric's measures as JSON."""
     resample = arguments.resampling(call)
     about = parse_measures_query(service, call)
@@ -119,13 +119,15 @@ async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row
     return encoded
 
 
-def apart(reason: str, keys: Sequence[Any]) -> MetricFault:
+def incompatible_metrics(reason: str, keys: Sequence[Any]) -> MetricFault:
     """Return the 400 Fault for metrics that cannot be aggregated together."""
     cause = "Metrics cannot be aggregated"
     return MetricFault(400, {"cause": cause, "reason": reason, "detail": list(keys)})
 
 
-def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) -> dict[str, Any]:
+def job_of(
+    referred: Sequence[ReferencedMetric], operations: Any, about: MeasuresQuery
+) -> dict[str, Any]:
     """Build a daemon job for the requested granularity, or for all common ones.
 
     Raises:
@@ -135,7 +137,7 @@ def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) 
     if about.granularity is None:
         common = [step for step in steps[0] if all(step in others for others in steps)]
         if not common:
-            raise apart(
+            raise incompatible_metrics(
                 "No granularity match",
                 [[reference.name, reference.method] for reference in referred],
             )
@@ -151,7 +153,7 @@ def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) 
         if common[0] not in metric_spans
     ]
     if missing:
-        raise apart("Granularities are missing", missing)
+        raise incompatible_metrics("Granularities are missing", missing)
     return {
         "metrics": [
             {
@@ -170,8 +172,8 @@ def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) 
     }
 
 
-def answered(result: Mapping[str, Any]) -> Mapping[str, Any]:
+def require_result(result: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a job's result, or raise Fault 400 if its metrics were incompatible."""
     if "refused" in result:
-        raise apart(result["refused"], result["keys"])
+        raise incompatible_metrics(result["refused"], result["keys"])
     return result

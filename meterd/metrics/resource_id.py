@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID, uuid5
 
-from meterd.metrics.fault import wrong_value
+from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Check, Path, uuid_text
 
 # The same UUID namespace as Gnocchi's.
@@ -33,10 +33,10 @@ def id_by(creator: str) -> Check:
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):
-            raise wrong_value("expected str", path)
+            raise invalid_value("expected str", path)
         try:
             return resource_id(value, creator)
         except ValueError as error:
-            raise wrong_value(str(error), path) from None
+            raise invalid_value(str(error), path) from None
 
     return check

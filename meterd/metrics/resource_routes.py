@@ -30,7 +30,7 @@ RESOURCES = tables.resource
 TOP = "/v1/resource/{type}"
 ONE = f"{TOP}/{{id}}"
 BODY_BYTES_MAX = 1 << 20
-DELETED_AT_ONCE = 200
+DELETE_BATCH_SIZE = 200
 FIELDS_MAX = 100
 
 
@@ -78,7 +78,7 @@ class Resources:
         return [
             Route("GET", TOP, "list resource", self.index),
             large("POST", TOP, "create resource", self.create, 201),
-            large("DELETE", TOP, "delete resources", self.delete_some),
+            large("DELETE", TOP, "delete resources", self.delete_matching),
             large("POST", search_path, "search resource", self.search),
             Route("GET", ONE, "get resource", self.show),
             large("PATCH", ONE, "update resource", self.update),
@@ -89,10 +89,10 @@ class Resources:
     def _now_ns(self) -> int:
         return self._service.now_us() * 1000
 
-    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the type and the resource in the path, after checking policy."""
         kind, resource_row = await resources.addressed(db, call)
-        call.allow(None, resources.facts(resource_row))
+        call.allow(None, resources.policy_target(resource_row))
         return kind, resource_row
 
     async def _listed(
@@ -132,7 +132,7 @@ class Resources:
     async def history(self, call: ApiRequest) -> ApiResponse:
         """List the revisions of a resource that are visible to the caller."""
         async with self._database.read() as db:
-            _, row = await self._one(db, call)
+            _, row = await self._load_addressed(db, call)
         return await self._listed(call, None, history_of=row["id"])
 
     async def create(self, call: ApiRequest) -> ApiResponse:
@@ -155,7 +155,7 @@ class Resources:
     async def show(self, call: ApiRequest) -> ApiResponse:
         """Return a resource with its metrics."""
         async with self._database.read() as db:
-            kind, row = await self._one(db, call)
+            kind, row = await self._load_addressed(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             (body,) = await resources.render_resources(db, kind, [row])
         return ApiResponse(body, headers=headers_of(row))
@@ -163,10 +163,10 @@ class Resources:
     async def update(self, call: ApiRequest) -> ApiResponse:
         """Update a resource, keeping the previous revision in its history."""
         async with self._database.read() as db:
-            kind, _ = await self._one(db, call)
+            kind, _ = await self._load_addressed(db, call)
         changes = resources.body_check(kind, self._now_ns())(body_of(call))
         async with self._database.write() as db:
-            kind, row = await self._one(db, call)
+            kind, row = await self._load_addressed(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             await quota.check(db, call)
             is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
@@ -183,12 +183,12 @@ class Resources:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a resource with its history and metrics."""
         async with self._database.write() as db:
-            _, row = await self._one(db, call)
+            _, row = await self._load_addressed(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             removed = await resources.delete(db, [row["id"]])
-        await metrics.forget(self._service, removed)
+        await metrics.delete_points(self._service, removed)
 
-    async def delete_some(self, call: ApiRequest) -> dict[str, int]:
+    async def delete_matching(self, call: ApiRequest) -> dict[str, int]:
         """Delete all resources that match a query, in batches. An empty query is rejected."""
         tree = filter_of(call)
         if not tree:
@@ -211,11 +211,11 @@ class Resources:
         # Scan without holding the write lock. Each batch is rechecked before deletion.
         async with self._service.searches.read(self._database) as db:
             names = list((await db.execute(fitting)).scalars())
-        for at in range(0, len(names), DELETED_AT_ONCE):
-            batch_query = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETED_AT_ONCE]))
+        for at in range(0, len(names), DELETE_BATCH_SIZE):
+            batch_query = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETE_BATCH_SIZE]))
             async with self._database.write() as db:
                 batch_ids = list((await db.execute(batch_query)).scalars())
                 removed = await resources.delete(db, batch_ids)
-            await metrics.forget(self._service, removed)
+            await metrics.delete_points(self._service, removed)
             count += len(batch_ids)
         return {"deleted": count}

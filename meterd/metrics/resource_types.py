@@ -16,7 +16,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics.attributes import ATTRIBUTES_MAX, Spec, check_name, fill_of, spec_of, specs_of
-from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.validators import body_of, fields, listed, text
 from meterd.service import Service
 
@@ -28,20 +28,20 @@ ONE = f"{TOP}/{{name}}"
 GENERIC = "generic"
 PATCH_TYPE = "application/json-patch+json"
 ATTRIBUTE = "/attributes/"
-ROWS_AT_ONCE = 200
-GIVEN = fields({"name": text(255, 1), "attributes": specs_of}, ("name",))
+BATCH_SIZE = 200
+CREATE_BODY = fields({"name": text(255, 1), "attributes": specs_of}, ("name",))
 
 
 def _operation(value: Any, path: tuple[Any, ...]) -> str:
     if value not in {"add", "remove"}:
-        raise wrong_value("not a valid value", path)
+        raise invalid_value("not a valid value", path)
     return str(value)
 
 
 def _attribute(value: Any, path: tuple[Any, ...]) -> str:
     name = str(value).removeprefix(ATTRIBUTE)
     if not isinstance(value, str) or name == value or not name or "/" in name or "~" in name:
-        raise wrong_value("Only attributes can be modified", path)
+        raise invalid_value("Only attributes can be modified", path)
     return name
 
 
@@ -152,9 +152,9 @@ class ResourceTypes:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource type."""
         call.allow()
-        row = {"attributes": {}, **GIVEN(body_of(call), ())}
+        row = {"attributes": {}, **CREATE_BODY(body_of(call), ())}
         if "/" in row["name"]:
-            raise wrong_value("'/' is not supported in resource type", ("name",))
+            raise invalid_value("'/' is not supported in resource type", ("name",))
         async with self._database.write() as db:
             if await rows.count(db, TYPES, TYPES.c.name == row["name"]):
                 raise MetricFault(409, f"Resource type {row['name']} already exists")
@@ -216,7 +216,7 @@ class ResourceTypes:
             sa.select(*columns).where(RESOURCES.c.type == kind["name"]).order_by(*columns[:2])
         )
         if since_us is None:
-            statement = statement.where(key > sa.tuple_(*after)).limit(ROWS_AT_ONCE)
+            statement = statement.where(key > sa.tuple_(*after)).limit(BATCH_SIZE)
         else:
             statement = statement.where(RESOURCES.c.revision_start_us >= since_us)
         revision_rows = await rows.fetch_all(db, statement)
@@ -230,7 +230,7 @@ class ResourceTypes:
                 await rows.update_where(db, RESOURCES, {"attributes": values}, *this_revision)
         return (
             (revision_rows[-1]["id"], revision_rows[-1]["revision"])
-            if len(revision_rows) == ROWS_AT_ONCE
+            if len(revision_rows) == BATCH_SIZE
             else None
         )
 

@@ -99,8 +99,8 @@ async def current(db: Connection, kind: Row, resource_id: str) -> Row | None:
 async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
     """Return the current revisions of resources of any type."""
     resource_rows: list[Row] = []
-    for at in range(0, len(resource_ids), metrics.AT_ONCE):
-        in_batch = RESOURCES.c.id.in_(resource_ids[at : at + metrics.AT_ONCE])
+    for at in range(0, len(resource_ids), metrics.BATCH_SIZE):
+        in_batch = RESOURCES.c.id.in_(resource_ids[at : at + metrics.BATCH_SIZE])
         resource_rows += await rows.fetch_all(db, sa.select(RESOURCES).where(CURRENT, in_batch))
     return resource_rows
 
@@ -165,7 +165,7 @@ async def listed(
         marker = (await db.execute(values.where(*same))).first()
         if marker is None:
             raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-        conditions.append(paging.behind(keys, marker))
+        conditions.append(paging.after_marker(keys, marker))
     order = [part for key in keys for part in key.order()]
     return await rows.fetch_all(
         db, sa.select(RESOURCES).where(*conditions).order_by(*order).limit(page.limit)
@@ -221,7 +221,7 @@ async def render_resources(
     ]
 
 
-def facts(row: Row) -> dict[str, Any]:
+def policy_target(row: Row) -> dict[str, Any]:
     """Return the policy target for a resource."""
     return {
         **creator.creator_fields(row),
@@ -319,7 +319,7 @@ async def change(service: Service, db: Connection, row: Row, changes: Row) -> Ro
     return changed
 
 
-async def leave_behind(service: Service, db: Connection, row: Row) -> None:
+async def archive_under_new_id(service: Service, db: Connection, row: Row) -> None:
     """End a resource and move it, with its history and metrics, to a new ID.
 
     The original ID is then free for a new resource.

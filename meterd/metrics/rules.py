@@ -13,11 +13,11 @@ from core.auth.policy import Rule
 
 ADMIN = "role:admin"
 SERVICE = "rule:admin_or_service"
-OWN = "rule:admin_or_creator"
+CREATOR_OR_ADMIN = "rule:admin_or_creator"
 CHANGE = "(role:member and rule:creator)"
-READ_RESOURCE = f"{OWN} or rule:resource_owner"
-READ_METRIC = f"{OWN} or rule:metric_owner"
-EVERYBODY = (
+READ_RESOURCE = f"{CREATOR_OR_ADMIN} or rule:resource_owner"
+READ_METRIC = f"{CREATOR_OR_ADMIN} or rule:metric_owner"
+PUBLIC_RULES = (
     *("get resource type", "list resource type"),
     *("get archive policy", "list archive policy"),
     *("get archive policy rule", "list archive policy rule"),
@@ -35,7 +35,7 @@ RULES = (
     Rule("admin_or_creator", "role:admin or rule:creator"),
     Rule("resource_owner", "project_id:%(project_id)s"),
     Rule("metric_owner", "project_id:%(resource.project_id)s"),
-    *(Rule(name, "") for name in EVERYBODY),
+    *(Rule(name, "") for name in PUBLIC_RULES),
     *(Rule(name, ADMIN) for name in ADMINS),
     Rule("create metric", f"{SERVICE} or role:member"),
     Rule("create resource", f"{SERVICE} or (role:member and rule:resource_owner)"),

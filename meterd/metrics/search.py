@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.validators import Check, Path, real, text
 
 DEPTH_MAX = 20
@@ -65,7 +65,7 @@ def as_number(value: Any, path: Path = ()) -> float | int:
     try:
         return real(float(value) if isinstance(value, str) else value, path)
     except ValueError:
-        raise wrong_value("expected float", path) from None
+        raise invalid_value("expected float", path) from None
 
 
 class Search:
@@ -84,11 +84,11 @@ class Search:
                 f"more than {CONDITIONS_MAX} conditions: use `in` to match many values", path[:4]
             )
         if not isinstance(tree, dict):
-            raise wrong_value("expected a dictionary", path)
+            raise invalid_value("expected a dictionary", path)
         if len(path) > DEPTH_MAX * 2:
             raise InputFault(f"more than {DEPTH_MAX} levels", path[:4])
         if len(tree) > 1:
-            raise wrong_value("length of value must be at most 1", path)
+            raise invalid_value("length of value must be at most 1", path)
         if not tree:
             return sa.true()
         ((operator, inner),) = tree.items()
@@ -111,31 +111,31 @@ class Search:
 
     def _joined(self, operator: str, inner: Any, at: Path) -> Condition:
         if not isinstance(inner, list):
-            raise wrong_value("expected a list", at)
+            raise invalid_value("expected a list", at)
         if not inner:
-            raise wrong_value("length of value must be at least 1", at)
+            raise invalid_value("length of value must be at least 1", at)
         parts = [self.condition(child, (*at, number)) for number, child in enumerate(inner)]
         joined: Condition = JOINS[operator](*parts)
         return joined
 
     def _compared(self, operator: str, inner: Any, at: Path) -> Condition:
         if not isinstance(inner, dict):
-            raise wrong_value("expected a dictionary", at)
+            raise invalid_value("expected a dictionary", at)
         if len(inner) != 1:
             edge = "at least 1" if not inner else "at most 1"
-            raise wrong_value(f"length of value must be {edge}", at)
+            raise invalid_value(f"length of value must be {edge}", at)
         ((name, value),) = inner.items()
         at = (*at, name)
         if operator == "like" and name == "id":
             raise InputFault("value must not be one of ['id']", at)
         operands = value if operator == "in" else [value]
         if not isinstance(operands, list):
-            raise wrong_value("expected a list", at)
+            raise invalid_value("expected a list", at)
         if not operands:
-            raise wrong_value("length of value must be at least 1", at)
+            raise invalid_value("length of value must be at least 1", at)
         self._count(at, len(operands))
         if any(isinstance(operand, (dict, list)) for operand in operands):
-            raise wrong_value("expected str", at)
+            raise invalid_value("expected str", at)
         field = self._field_of(name)
         values = [
             None if operand is None else self._value(field, name, operand, at)
@@ -162,11 +162,11 @@ class Search:
         (value,) = values
         if operator == "like":
             if not field.is_text or value is None:
-                raise wrong_value("`like` applies only to strings", at)
+                raise invalid_value("`like` applies only to strings", at)
             clause = field.column.like(value)
             return clause
         has_order = value is not None and not isinstance(value, bool)
         if not has_order and COMPARISONS[operator] not in {_equal, _unequal}:
-            raise wrong_value("null, true and false support only equality comparisons", at)
+            raise invalid_value("null, true and false support only equality comparisons", at)
         clause = COMPARISONS[operator](field.column, value)
         return clause

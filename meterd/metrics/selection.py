@@ -18,7 +18,7 @@ from meterd.metrics.creator import creator_of, visible
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import Reference
 from meterd.metrics.paging import Page
-from meterd.metrics.reading import MeasuresQuery, Referred
+from meterd.metrics.reading import MeasuresQuery, ReferencedMetric
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import FieldOf, Search
 from meterd.service import Service
@@ -27,7 +27,9 @@ RESOURCES = tables.resource
 RESOURCES_MAX = METRICS_MAX = 2000
 GROUPS_MAX = 1000
 PATTERNS_MAX = 50
-UNSEEN = frozenset({"lifespan", "revision"})  # Searchable, but not included in responses.
+SEARCH_ONLY_FIELDS = frozenset(
+    {"lifespan", "revision"}
+)  # Searchable, but not included in responses.
 
 
 class SelectedMetrics(NamedTuple):
@@ -45,16 +47,16 @@ class SelectedMetrics(NamedTuple):
 async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> SelectedMetrics:
     """Return the existing metrics among the IDs; raise Fault 403 if any is forbidden."""
     async with service.database.read() as db:
-        metric_rows = await metrics.in_pieces(db, "id", list(dict.fromkeys(names)))
+        metric_rows = await metrics.fetch_in_batches(db, "id", list(dict.fromkeys(names)))
         owners = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
         resources_by_id = {row["id"]: row for row in await resources.by_ids(db, owners)}
         for row in metric_rows:
-            call.allow(None, metrics.facts(row, resources_by_id.get(row["resource_id"])))
+            call.allow(None, metrics.policy_target(row, resources_by_id.get(row["resource_id"])))
         policies = await metrics.policies_of(db, metric_rows)
     return SelectedMetrics({row["id"]: row for row in metric_rows}, policies, resources_by_id)
 
 
-async def searched(
+async def search_resources(
     service: Service,
     call: ApiRequest,
     type_name: str,
@@ -94,9 +96,9 @@ async def searched(
     return kind, resource_rows
 
 
-async def referred(
+async def referenced_metrics(
     db: Connection, resource_rows: Sequence[Row], references: Sequence[Reference]
-) -> dict[str, list[Referred]]:
+) -> dict[str, list[ReferencedMetric]]:
     """Return the metrics whose names match the references, by resource ID.
 
     Raises:
@@ -116,7 +118,7 @@ async def referred(
         await asyncio.sleep(0)
     return {
         row["id"]: [
-            Referred(
+            ReferencedMetric(
                 metric_row,
                 policies[metric_row["archive_policy_name"]],
                 method,
@@ -138,11 +140,11 @@ def check_groups(names: Sequence[str], field_of: FieldOf) -> None:
             field_of(name)
         except MetricFault:
             raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
-        if name in UNSEEN:
+        if name in SEARCH_ONLY_FIELDS:
             raise paging.invalid(f"Resources cannot be grouped by {name}")
 
 
-def check_size(parts: Sequence[Sequence[Referred]]) -> None:
+def check_size(parts: Sequence[Sequence[ReferencedMetric]]) -> None:
     """Raise Fault 400 if there are too many groups or metrics for one response."""
     if len(parts) > GROUPS_MAX or sum(map(len, parts)) > METRICS_MAX:
         message = (

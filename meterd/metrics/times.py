@@ -100,12 +100,12 @@ def instants_ns(values: Sequence[Any], now_ns: int) -> list[int]:
 
 
 def _is_like(value: Any, first: Any) -> bool:
-    if _way(value) != _way(first):
+    if _notation(value) != _notation(first):
         raise ValueError("Unable to convert timestamps")
     return True
 
 
-def _way(value: Any) -> str:
+def _notation(value: Any) -> str:
     """Classify the notation of a timestamp as "number", "date" or "words"."""
     if not isinstance(value, str):
         return "number"

@@ -16,7 +16,7 @@ import msgspec
 
 from core.api.call import ApiRequest
 from core.api.fault import Fault
-from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.times import span_ns
 
 Path = tuple[Any, ...]
@@ -50,7 +50,7 @@ def fields(
 
     def check(value: Any, path: Path = ()) -> dict[str, Any]:
         if not isinstance(value, dict):
-            raise wrong_value("expected a dictionary", path)
+            raise invalid_value("expected a dictionary", path)
         for name in value:
             if name not in attributes:
                 raise InputFault("extra keys not allowed", (*path, name))
@@ -58,7 +58,7 @@ def fields(
             if name not in value:
                 raise InputFault("required key not provided", (*path, name))
         if len(value) < least:
-            raise wrong_value(f"length of value must be at least {least}", path)
+            raise invalid_value(f"length of value must be at least {least}", path)
         return {name: attributes[name](item, (*path, name)) for name, item in value.items()}
 
     return check
@@ -73,14 +73,14 @@ def mapping(key: Check, inner: Check, most: int) -> Check:
 
     def check(value: Any, path: Path = ()) -> dict[Any, Any]:
         if not isinstance(value, dict):
-            raise wrong_value("expected a dictionary", path)
+            raise invalid_value("expected a dictionary", path)
         if len(value) > most:
-            raise wrong_value(f"length of value must be at most {most}", path)
+            raise invalid_value(f"length of value must be at most {most}", path)
         validated: dict[Any, Any] = {}
         for name, item in value.items():
             normalised_key = key(name, (*path, name))
             if normalised_key in validated:
-                raise wrong_value(f"duplicate key {normalised_key}", (*path, name))
+                raise invalid_value(f"duplicate key {normalised_key}", (*path, name))
             validated[normalised_key] = inner(item, (*path, name))
         return validated
 
@@ -92,11 +92,11 @@ def listed(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
 
     def check(value: Any, path: Path = ()) -> list[Any]:
         if not isinstance(value, list):
-            raise wrong_value("expected a list", path)
+            raise invalid_value("expected a list", path)
         if len(value) < least:
-            raise wrong_value(f"length of value must be at least {least}", path)
+            raise invalid_value(f"length of value must be at least {least}", path)
         if len(value) > most:
-            raise wrong_value(f"length of value must be at most {most}", path)
+            raise invalid_value(f"length of value must be at most {most}", path)
         return [inner(item, (*path, number)) for number, item in enumerate(value)]
 
     return check
@@ -107,13 +107,13 @@ def text(most: int = 255, least: int = 0) -> Check:
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):
-            raise wrong_value("expected str", path)
+            raise invalid_value("expected str", path)
         if len(value) < least:
-            raise wrong_value(f"length of value must be at least {least}", path)
+            raise invalid_value(f"length of value must be at least {least}", path)
         if len(value) > most:
-            raise wrong_value(f"length of value must be at most {most}", path)
+            raise invalid_value(f"length of value must be at most {most}", path)
         if "\0" in value or any("\ud800" <= sign <= "\udfff" for sign in value):
-            raise wrong_value("value contains an invalid character", path)
+            raise invalid_value("value contains an invalid character", path)
         return value
 
     return check
@@ -131,7 +131,7 @@ def optional(inner: Check) -> Check:
 def flag(value: Any, path: Path = ()) -> bool:
     """Validate a boolean."""
     if not isinstance(value, bool):
-        raise wrong_value("expected bool", path)
+        raise invalid_value("expected bool", path)
     return value
 
 
@@ -139,7 +139,7 @@ def real(value: Any, path: Path = ()) -> float | int:
     """Validate a finite number with a magnitude below 2**63."""
     is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
     if not is_number or not math.isfinite(value) or abs(value) >= 1 << 63:
-        raise wrong_value("expected Real", path)
+        raise invalid_value("expected Real", path)
     number: float | int = value
     return number
 
@@ -153,10 +153,10 @@ def integer(least: int, most: int = (1 << 31) - 1) -> Check:
         except (TypeError, ValueError, OverflowError):
             number = None
         if number is None:
-            raise wrong_value("expected int", path)
+            raise invalid_value("expected int", path)
         if not least <= number <= most:
             edge = f"at least {least}" if number < least else f"at most {most}"
-            raise wrong_value(f"value must be {edge}", path)
+            raise invalid_value(f"value must be {edge}", path)
         return number
 
     return check
@@ -167,14 +167,14 @@ def span(value: Any, path: Path = ()) -> int:
     try:
         return span_ns(value)
     except ValueError as error:
-        raise wrong_value(str(error), path) from None
+        raise invalid_value(str(error), path) from None
 
 
 def identifier(value: Any, path: Path = ()) -> str:
     """Validate a UUID and return its canonical form."""
     canonical = uuid_text(value)
     if canonical is None:
-        raise wrong_value("badly formed hexadecimal UUID string", path)
+        raise invalid_value("badly formed hexadecimal UUID string", path)
     return canonical
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from meterd.metrics.fault import InputFault, wrong_value
+from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.operations import BINARY
 from meterd.metrics.validators import Path
 
@@ -15,10 +15,10 @@ DEPTH_MAX = 20
 NODES_MAX = 500
 
 
-def checked(query: Any) -> dict[str, Any]:
+def validate_query(query: Any) -> dict[str, Any]:
     """Validate a value query and return it unchanged. An invalid query raises a 400 error."""
     if not isinstance(query, dict):
-        raise wrong_value("expected a dictionary", ())
+        raise invalid_value("expected a dictionary", ())
     _node(query, (), [0])
     return query
 
@@ -29,21 +29,21 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
         raise InputFault(f"more than {DEPTH_MAX} levels or {NODES_MAX} conditions", path[:4])
     if isinstance(node, (int, float)) and not isinstance(node, bool) and path:
         if abs(node) >= 1 << 63 or not math.isfinite(node):
-            raise wrong_value("expected float", path)
+            raise invalid_value("expected float", path)
         return
     if not isinstance(node, dict):
-        raise wrong_value("expected a dictionary", path)
+        raise invalid_value("expected a dictionary", path)
     if len(node) != 1:
         edge = "at most 1" if node else "at least 1"
-        raise wrong_value(f"length of value must be {edge}", path)
+        raise invalid_value(f"length of value must be {edge}", path)
     ((operator, inner),) = node.items()
     at = (*path, operator)
     if operator in JOINS:
         if not isinstance(inner, list) or not inner:
-            raise wrong_value("expected a list", at)
+            raise invalid_value("expected a list", at)
     elif operator not in OPERATORS:
         raise InputFault("extra keys not allowed", at)
     elif isinstance(inner, list) and len(inner) != 2:
-        raise wrong_value("length of value must be 2", at)
+        raise invalid_value("length of value must be 2", at)
     for number, operand in enumerate(inner if isinstance(inner, list) else [inner]):
         _node(operand, (*at, number), count)

@@ -24,10 +24,10 @@ from meterd.collection.settings import file_in
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
-from meterd.prometheus.remote_write import Sent
+from meterd.prometheus.remote_write import ReceivedSeries
 from meterd.prometheus.scrape import SERIES_MAX, Scrape
 from meterd.prometheus.series import NAME, Labels, Matcher, Series
-from meterd.promql.errors import BAD_DATA, EXECUTION, QueryRefused
+from meterd.promql.errors import BAD_DATA, EXECUTION, QueryError
 from meterd.service import Service
 
 TOP = "/api/v1"
@@ -36,13 +36,13 @@ FORM = "application/x-www-form-urlencoded"
 # samples.
 AHEAD_MS = 600_000
 LATE_MS = 120_000  # Maximum delay between a measurement's timestamp and its arrival.
-KNOWN_MAX = 100_000  # Maximum number of series in the metric ID cache.
+SERIES_CACHE_MAX = 100_000  # Maximum number of series in the metric ID cache.
 QUERY_S = 60.0
 MATCHES_MAX = 100
-SERIES_AT_ONCE = 1000  # Series processed before yielding to the event loop.
+SERIES_PER_BATCH = 1000  # Series processed before yielding to the event loop.
 MS_NS = 1_000_000
 
-Given = dict[str, str]
+Params = dict[str, str]
 Handler = Callable[[ApiRequest], Awaitable[Any]]
 
 
@@ -55,7 +55,7 @@ def prometheus_response(handler: Handler) -> Handler:
             data = await handler(call)
         except Fault:
             raise
-        except QueryRefused as error:
+        except QueryError as error:
             raise QueryFault(error.code, error.message) from None
         except TimeoutError:
             message = "query timed out in expression evaluation"
@@ -75,7 +75,7 @@ class Prometheus:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
-        self._known: OrderedDict[tuple[str, str], series.CachedSeries] = OrderedDict()
+        self._series_cache: OrderedDict[tuple[str, str], series.CachedSeries] = OrderedDict()
 
     def routes(self) -> list[Route]:
         """Return the routes of the API."""
@@ -109,7 +109,7 @@ class Prometheus:
             "POST",
             "/node/{node}",
             "ringstack:series:node",
-            prometheus_response(self.take),
+            prometheus_response(self.store_scrape),
             204,
             body_bytes_max=remote_write.BODY_BYTES_MAX,
         )
@@ -128,22 +128,22 @@ class Prometheus:
         """Authorise the request and return the scope of series visible to the caller."""
         call.allow()
         return series.TenantScope(
-            call.identity.project_id, of_all=call.is_allowed("telemetry:query:all_projects")
+            call.identity.project_id, all_projects=call.is_allowed("telemetry:query:all_projects")
         )
 
     async def query(self, call: ApiRequest) -> Any:
         """Evaluate an expression at a single time."""
         params = _request_params(call)
-        return await self._answered(
+        return await self._run_query(
             call, params, arguments.moment(params, self._service.now_us() // 1000)
         )
 
     async def query_range(self, call: ApiRequest) -> Any:
         """Evaluate an expression at each step of a time range."""
         params = _request_params(call)
-        return await self._answered(call, params, arguments.span(params))
+        return await self._run_query(call, params, arguments.span(params))
 
-    async def _answered(self, call: ApiRequest, params: Given, span: arguments.Span) -> Any:
+    async def _run_query(self, call: ApiRequest, params: Params, span: arguments.Span) -> Any:
         sight, measures = self._tenant_scope(call), self._service.measures
         timeout_s = (
             min(QUERY_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
@@ -154,7 +154,7 @@ class Prometheus:
             "query": params.get("query", ""),
             **span._asdict(),
             "lookback_ms": arguments.lookback_ms(params),
-            "longer_ms": {} if params.get("lookback_delta") else self._longer_ms(),
+            "longer_ms": {} if params.get("lookback_delta") else self._lookback_overrides_ms(),
         }
         async with asyncio.timeout(timeout_s):
             selectors = await measures.calculate("prometheus.selectors", request)
@@ -164,7 +164,7 @@ class Prometheus:
             ]
             return await measures.calculate("prometheus.query", request | {"series": matches})
 
-    def _longer_ms(self) -> dict[str, int]:
+    def _lookback_overrides_ms(self) -> dict[str, int]:
         """Return longer lookback periods in milliseconds, by series name.
 
         They apply to meters that the cloud polls so rarely that their series would disappear
@@ -186,13 +186,13 @@ class Prometheus:
         sight, times = self._tenant_scope(call), arguments.times(dict(params))
         match_params = [value for name, value in params if name == "match[]"]
         if len(match_params) > MATCHES_MAX:
-            raise QueryRefused(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
+            raise QueryError(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
         matcher_sets: list[Sequence[Matcher]] = [] if match_params else [()]
         for text in match_params:
             request = {"query": text, "start_ms": 0, "end_ms": 0}
             selectors = await self._service.measures.calculate("prometheus.selectors", request)
             if len(selectors) != 1:
-                raise QueryRefused('invalid parameter "match[]": not a series selector', BAD_DATA)
+                raise QueryError('invalid parameter "match[]": not a series selector', BAD_DATA)
             matcher_sets.append(_matchers(selectors[0]))
         series_by_id: dict[str, Series] = {}
         async with asyncio.timeout(QUERY_S):
@@ -210,7 +210,7 @@ class Prometheus:
         fields = _fields(call)
         if not any(name == "match[]" for name, _ in fields):
             call.allow()
-            raise QueryRefused("no match[] parameter provided", BAD_DATA)
+            raise QueryError("no match[] parameter provided", BAD_DATA)
         return [match.labels for match in await self._selected(call, fields)]
 
     async def labels(self, call: ApiRequest) -> list[str]:
@@ -224,7 +224,7 @@ class Prometheus:
         name = call.variables["name"]
         if not series.LABEL.fullmatch(name):
             call.allow()
-            raise QueryRefused(f"invalid label name: {name[:80]!r}", BAD_DATA)
+            raise QueryError(f"invalid label name: {name[:80]!r}", BAD_DATA)
         matches = await self._selected(call, _fields(call))
         return sorted({match.labels[name] for match in matches if name in match.labels})
 
@@ -275,14 +275,14 @@ class Prometheus:
         remote_write.check_kind(header("content-type") or "", header("content-encoding") or "")
         project = call.identity.project_id
         if not project:
-            raise QueryRefused("writing series requires a project-scoped token", BAD_DATA)
+            raise QueryError("writing series requires a project-scoped token", BAD_DATA)
         until_ms = self._service.now_us() // 1000 + AHEAD_MS
-        fit, wrong = list[tuple[str, Sent]](), list[str]()
+        fit, wrong = list[tuple[str, ReceivedSeries]](), list[str]()
         for sent in remote_write.decoded(call.raw):
             if sent is None:
                 await yield_to_others()
                 continue
-            accepted, problem = _fit(sent, until_ms)
+            accepted, problem = _valid_samples(sent, until_ms)
             if accepted.values:
                 fit.append((series.digest_of(accepted.labels), accepted))
             if problem:
@@ -290,20 +290,20 @@ class Prometheus:
         labels_by_digest = {digest: sent.labels for digest, sent in fit}
         metric_ids = await self._metrics(project, labels_by_digest)
         batch: dict[str, Incoming] = {}
-        async for digest, sent in in_turns(fit, SERIES_AT_ONCE):
+        async for digest, sent in in_turns(fit, SERIES_PER_BATCH):
             metric_id = metric_ids.get(digest)
             if metric_id is None:
                 wrong.append(f"a project can have at most {series.SERIES_MAX} series")
                 continue
-            incoming = batch.setdefault(metric_id, Incoming([], [], series.KEEP_S))
+            incoming = batch.setdefault(metric_id, Incoming([], [], series.RETENTION_S))
             incoming.timestamps.extend(time * MS_NS for time in sent.times_ms)
             incoming.values.extend(sent.values)
         if batch:
             await self._service.measures.write(batch)
         if wrong:
-            raise QueryRefused(f"{len(wrong)} series were not fully stored: {wrong[0]}", BAD_DATA)
+            raise QueryError(f"{len(wrong)} series were not fully stored: {wrong[0]}", BAD_DATA)
 
-    async def take(self, call: ApiRequest) -> None:
+    async def store_scrape(self, call: ApiRequest) -> None:
         """Store the metrics scraped from a node's processes, for administrators to query."""
         call.allow()
         if not call.identity.speaks_for(call.variables["node"]):
@@ -311,15 +311,17 @@ class Prometheus:
         try:
             scrape = msgspec.json.decode(call.raw, type=Scrape)
         except (msgspec.MsgspecError, UnicodeDecodeError):
-            raise QueryRefused("the request body could not be parsed", BAD_DATA) from None
+            raise QueryError("the request body could not be parsed", BAD_DATA) from None
         if len(scrape.series) > SERIES_MAX:
-            raise QueryRefused(f"a node can have at most {SERIES_MAX} series", BAD_DATA)
-        told_of = [(series.checked(sample.labels), sample.value) for sample in scrape.series]
+            raise QueryError(f"a node can have at most {SERIES_MAX} series", BAD_DATA)
+        told_of = [
+            (series.validate_labels(sample.labels), sample.value) for sample in scrape.series
+        ]
         values = {series.digest_of(labels): (labels, value) for labels, value in told_of}
         labels_by_digest = {digest: labels for digest, (labels, _) in values.items()}
         metrics = await self._metrics(call.identity.project_id, labels_by_digest)
         batch = {
-            metric_id: Incoming([scrape.time_ms * MS_NS], [values[digest][1]], series.KEEP_S)
+            metric_id: Incoming([scrape.time_ms * MS_NS], [values[digest][1]], series.RETENTION_S)
             for digest, metric_id in metrics.items()
         }
         if batch:
@@ -329,7 +331,7 @@ class Prometheus:
         self, project: str, labels_by_digest: Mapping[str, Labels]
     ) -> dict[str, str]:
         """Return metric IDs by series digest, omitting series over the project's limit."""
-        now_us, cache = self._service.now_us(), self._known
+        now_us, cache = self._service.now_us(), self._series_cache
         entries = {digest: cache.get((project, digest)) for digest in labels_by_digest}
         missing = {
             digest: labels_by_digest[digest]
@@ -340,25 +342,25 @@ class Prometheus:
             loaded = await series.ids_of(self._service, project, missing)
             cache.update(((project, digest), entry) for digest, entry in loaded.items())
             entries |= dict.fromkeys(missing) | loaded
-            while len(cache) > KNOWN_MAX:
+            while len(cache) > SERIES_CACHE_MAX:
                 cache.popitem(last=False)
         return {digest: entry.metric_id for digest, entry in entries.items() if entry is not None}
 
 
-def _fit(sent: Sent, until_ms: int) -> tuple[Sent, str]:
+def _valid_samples(sent: ReceivedSeries, until_ms: int) -> tuple[ReceivedSeries, str]:
     """Return the valid part of a series and an error message for the rest, if any."""
     try:
-        labels = series.checked(sent.labels)
-        if sent.wrong:
-            raise QueryRefused(sent.wrong, BAD_DATA)
-    except QueryRefused as error:
-        return Sent({}, [], []), error.message
+        labels = series.validate_labels(sent.labels)
+        if sent.error:
+            raise QueryError(sent.error, BAD_DATA)
+    except QueryError as error:
+        return ReceivedSeries({}, [], []), error.message
     samples = [
         (time, value)
         for time, value in zip(sent.times_ms, sent.values, strict=True)
         if 0 <= time <= until_ms
     ]
-    fit = Sent(labels, [time for time, _ in samples], [value for _, value in samples])
+    fit = ReceivedSeries(labels, [time for time, _ in samples], [value for _, value in samples])
     if len(samples) < len(sent.values):
         return fit, f"{labels[NAME]} has samples with timestamps in the future or before 1970"
     return fit, ""
@@ -366,7 +368,7 @@ def _fit(sent: Sent, until_ms: int) -> tuple[Sent, str]:
 
 def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:
     if len(selector) > MATCHES_MAX:
-        raise QueryRefused(f"a selector can have at most {MATCHES_MAX} matchers", BAD_DATA)
+        raise QueryError(f"a selector can have at most {MATCHES_MAX} matchers", BAD_DATA)
     return [(label, operator, value) for label, operator, value in selector]
 
 
@@ -380,9 +382,9 @@ def _fields(call: ApiRequest) -> list[tuple[str, str]]:
                 call.raw.decode(), keep_blank_values=True, errors="strict", max_num_fields=1000
             )
         except ValueError:
-            raise QueryRefused("the form data could not be parsed", BAD_DATA) from None
+            raise QueryError("the form data could not be parsed", BAD_DATA) from None
     return fields
 
 
-def _request_params(call: ApiRequest) -> Given:
+def _request_params(call: ApiRequest) -> Params:
     return dict(_fields(call))

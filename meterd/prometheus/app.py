@@ -9,7 +9,7 @@ from meterd.prometheus.fault import error_response
 from meterd.service import Service
 
 PREFIX = "/prometheus"
-NOT_BUILT = (
+NOT_IMPLEMENTED = (
     *(
         "/api/v1/alertmanagers",
         "/api/v1/alerts",
@@ -33,7 +33,7 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """
     return App(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_BUILT),
+        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.series_policy,
         authenticate=authenticate,

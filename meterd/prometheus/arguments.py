@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from meterd.promql.errors import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryError
 
 LOOKBACK_MS = 300_000
 TIME_MS_MAX = 1 << 53
@@ -31,8 +31,8 @@ class Span(NamedTuple):
     step_ms: int
 
 
-def _wrong(name: str, reason: str) -> QueryRefused:
-    return QueryRefused(f'invalid parameter "{name}": {reason}', BAD_DATA)
+def _invalid_parameter(name: str, reason: str) -> QueryError:
+    return QueryError(f'invalid parameter "{name}": {reason}', BAD_DATA)
 
 
 def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
@@ -42,7 +42,7 @@ def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
     out-of-range time is clamped instead of rejected.
 
     Raises:
-        QueryRefused: The timestamp is invalid.
+        QueryError: The timestamp is invalid.
     """
     if is_bound and text in ENDLESS_MS:
         return ENDLESS_MS[text]
@@ -52,12 +52,14 @@ def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
         try:
             parsed = dt.datetime.fromisoformat(text)
         except ValueError:
-            raise _wrong(name, f'cannot parse "{text[:80]}" to a valid timestamp') from None
+            raise _invalid_parameter(
+                name, f'cannot parse "{text[:80]}" to a valid timestamp'
+            ) from None
         if parsed.tzinfo is None:
-            raise _wrong(name, f'"{text[:80]}" has no time zone') from None
+            raise _invalid_parameter(name, f'"{text[:80]}" has no time zone') from None
         seconds = parsed.timestamp()
     if not math.isfinite(seconds) or (abs(seconds * 1000) > TIME_MS_MAX and not is_bound):
-        raise _wrong(name, f'"{text[:80]}" is not a valid timestamp')
+        raise _invalid_parameter(name, f'"{text[:80]}" is not a valid timestamp')
     return round(max(-TIME_MS_MAX, min(seconds * 1000, TIME_MS_MAX)))
 
 
@@ -65,14 +67,16 @@ def duration_ms(name: str, text: str) -> int:
     """Parse fractional seconds or a duration such as `1h30m` into milliseconds.
 
     Raises:
-        QueryRefused: The duration is malformed, too long or not positive.
+        QueryError: The duration is malformed, too long or not positive.
     """
     try:
         milliseconds = float(text) * 1000
     except ValueError:
         match = DURATION.fullmatch(text[:80])
         if match is None or not text:
-            raise _wrong(name, f'cannot parse "{text[:80]}" to a valid duration') from None
+            raise _invalid_parameter(
+                name, f'cannot parse "{text[:80]}" to a valid duration'
+            ) from None
         milliseconds = sum(
             int(count or 0) * unit for count, unit in zip(match.groups(), UNITS_MS, strict=True)
         )
@@ -80,7 +84,7 @@ def duration_ms(name: str, text: str) -> int:
         text_ = (
             "zero or negative query resolution step widths are not accepted. Try a positive integer"
         )
-        raise _wrong(name, text_)
+        raise _invalid_parameter(name, text_)
     return round(milliseconds)
 
 
@@ -94,14 +98,14 @@ def span(params: Mapping[str, str]) -> Span:
     """Return the span of a range query.
 
     Raises:
-        QueryRefused: `start`, `end` or `step` is missing or invalid.
+        QueryError: `start`, `end` or `step` is missing or invalid.
     """
     for name in ("start", "end", "step"):
         if not params.get(name):
-            raise _wrong(name, "a value is required")
+            raise _invalid_parameter(name, "a value is required")
     start, end = (time_ms(name, params[name]) for name in ("start", "end"))
     if end < start:
-        raise _wrong("end", "end timestamp must not be before start time")
+        raise _invalid_parameter("end", "end timestamp must not be before start time")
     return Span(start, end, duration_ms("step", params["step"]))
 
 
@@ -109,7 +113,7 @@ def times(params: Mapping[str, str]) -> dict[str, int]:
     """Return `start_ms` and `end_ms` of a series lookup, each only if specified.
 
     Raises:
-        QueryRefused: A timestamp is invalid.
+        QueryError: A timestamp is invalid.
     """
     return {
         f"{name}_ms": time_ms(name, params[name], is_bound=True)

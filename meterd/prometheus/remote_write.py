@@ -14,13 +14,13 @@ from typing import NamedTuple
 import cramjam
 
 from core.api.fault import Fault
-from meterd.promql.errors import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryError
 
 BODY_BYTES_MAX = 4 << 20  # Compressed size.
 UNPACKED_BYTES_MAX = 32 << 20
 SAMPLES_MAX = 100_000
 SERIES_MAX = 20_000  # Prometheus sends at most 2,000 by default.
-FIELDS_AT_ONCE = 1000  # A few milliseconds of decoding.
+FIELDS_PER_BATCH = 1000  # A few milliseconds of decoding.
 INNER_FIELDS_MAX = 16  # Per label or sample, which normally has two fields.
 PROTO = "proto=prometheus.writerequest"
 LABELS_MAX = 1000  # Per series, counted before validation.
@@ -34,20 +34,20 @@ VARINT, FIXED64, LENGTH, FIXED32 = 0, 1, 2, 5
 HISTOGRAMS = 4  # Field number in TimeSeries.
 
 
-class Sent(NamedTuple):
+class ReceivedSeries(NamedTuple):
     """One received series with its samples.
 
-    Times are milliseconds since 1970 UTC. If the series cannot be stored, `wrong` holds the reason.
+    Times are milliseconds since 1970 UTC. If the series cannot be stored, `error` holds the reason.
     """
 
     labels: dict[str, str]
     times_ms: list[int]
     values: list[float]
-    wrong: str = ""
+    error: str = ""
 
 
-def _malformed(reason: str) -> QueryRefused:
-    return QueryRefused(f"invalid request body: {reason}", BAD_DATA)
+def _malformed(reason: str) -> QueryError:
+    return QueryError(f"invalid request body: {reason}", BAD_DATA)
 
 
 def check_kind(content_type: str, encoding: str) -> None:
@@ -69,7 +69,7 @@ def unpacked(body: bytes) -> bytes:
     """Decompress a request body.
 
     Raises:
-        QueryRefused: The body is corrupt or too large. The size is checked before any memory is
+        QueryError: The body is corrupt or too large. The size is checked before any memory is
             allocated.
     """
     try:
@@ -86,7 +86,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
     Raises:
         IndexError: The data is truncated.
-        QueryRefused: The varint is too long.
+        QueryError: The varint is too long.
     """
     value = shift = 0
     while True:
@@ -108,7 +108,7 @@ class _Count:
 
     def is_time(self) -> bool:
         """Return True if enough fields were decoded since the last pause to pause again."""
-        if self.fields - self._paused < FIELDS_AT_ONCE:
+        if self.fields - self._paused < FIELDS_PER_BATCH:
             return False
         self._paused = self.fields
         return True
@@ -119,7 +119,7 @@ def _fields(data: bytes, count: _Count) -> Iterator[tuple[int, int | bytes]]:
 
     Raises:
         IndexError: A varint is truncated.
-        QueryRefused: The message is malformed or has too many fields.
+        QueryError: The message is malformed or has too many fields.
     """
     at = 0
     while at < len(data):
@@ -171,13 +171,13 @@ def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
-def decoded(body: bytes) -> Iterator[Sent | None]:
+def decoded(body: bytes) -> Iterator[ReceivedSeries | None]:
     """Yield each series of a request body.
 
     A yielded None signals that the caller should let other tasks run.
 
     Raises:
-        QueryRefused: The body is malformed or exceeds a limit.
+        QueryError: The body is malformed or exceeds a limit.
     """
     try:
         yield from _request(unpacked(body))
@@ -185,7 +185,7 @@ def decoded(body: bytes) -> Iterator[Sent | None]:
         raise _malformed("truncated varint") from None
 
 
-def _request(message: bytes) -> Iterator[Sent | None]:
+def _request(message: bytes) -> Iterator[ReceivedSeries | None]:
     series, samples, count = 0, 0, _Count()
     for number, value in _fields(message, count):
         if count.is_time():
@@ -201,8 +201,8 @@ def _request(message: bytes) -> Iterator[Sent | None]:
         yield sent
 
 
-def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
-    sent, labels, wrong = Sent({}, [], []), 0, ""
+def _series(message: bytes, count: _Count) -> Generator[None, None, ReceivedSeries]:
+    sent, labels, wrong = ReceivedSeries({}, [], []), 0, ""
     for part, inner in _fields(message, count):
         if count.is_time():
             yield None
@@ -220,4 +220,4 @@ def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
             sent.values.append(sample)
         elif part == HISTOGRAMS:
             wrong = "native histograms are not supported"
-    return sent._replace(wrong=wrong)
+    return sent._replace(error=wrong)

@@ -10,7 +10,7 @@ import msgspec
 SERIES_MAX = 20_000  # Per node.
 
 
-class Measured(msgspec.Struct, array_like=True, frozen=True):
+class ScrapedSample(msgspec.Struct, array_like=True, frozen=True):
     """One sample value with its labels."""
 
     labels: dict[str, str]
@@ -21,10 +21,10 @@ class Scrape(msgspec.Struct, array_like=True, frozen=True):
     """All samples of one scrape, with its time in milliseconds since 1970 UTC."""
 
     time_ms: int
-    series: list[Measured]
+    series: list[ScrapedSample]
 
 
-def measured(text: str, labels: Mapping[str, str]) -> Iterator[Measured]:
+def parse_exposition(text: str, labels: Mapping[str, str]) -> Iterator[ScrapedSample]:
     """Yield the finite samples of a Prometheus text exposition, with `labels` added.
 
     Raises:
@@ -37,4 +37,4 @@ def measured(text: str, labels: Mapping[str, str]) -> Iterator[Measured]:
         for sample in family.samples:
             if math.isfinite(sample.value):
                 sample_labels = {"__name__": sample.name, **sample.labels, **labels}
-                yield Measured(sample_labels, float(sample.value))
+                yield ScrapedSample(sample_labels, float(sample.value))

@@ -24,24 +24,26 @@ from core.sql.database import Connection, Database
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import metrics
-from meterd.promql.errors import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryError
 from meterd.promql.pattern import pattern_of
 from meterd.service import Service
 
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource
 NAME = "__name__"
-OWN = "ceilometer_"  # Name prefix of the cloud's own metrics.
-ABOUT = ("resource", "instance")  # Labels that identify the resource of a series.
+CLOUD_PREFIX = "ceilometer_"  # Name prefix of the cloud's own metrics.
+RESOURCE_LABELS = ("resource", "instance")  # Labels that identify the resource of a series.
 
-KEEP_S = 31 * 86_400  # Retention of the series that clients write.
-SEEN_US = 86_400 * 1_000_000  # Interval at which `seen_us` of an active series is refreshed.
+RETENTION_S = 31 * 86_400  # Retention of the series that clients write.
+LAST_SEEN_REFRESH_US = (
+    86_400 * 1_000_000
+)  # Interval at which `seen_us` of an active series is refreshed.
 SERIES_MAX = 100_000  # Per project.
-FOUND_MAX = 20_000  # Per selector.
-AT_ONCE = 500
+MATCHED_MAX = 20_000  # Per selector.
+BATCH_SIZE = 500
 LABELS_MAX = 64
 VALUE_CHARS_MAX = 2048
 METRIC = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]{0,254}")
-STRANGE = re.compile(r"[^a-zA-Z0-9_]")
+INVALID_CHARACTER = re.compile(r"[^a-zA-Z0-9_]")
 LEADING = re.compile(r"^(?=[0-9]|$)")  # A label name cannot be empty or start with a digit.
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,254}")
 
@@ -55,23 +57,23 @@ class Series(NamedTuple):
     labels: Labels
 
 
-def checked(labels: Mapping[str, str]) -> Labels:
+def validate_labels(labels: Mapping[str, str]) -> Labels:
     """Validate the labels of a series and return them without the empty ones.
 
     Raises:
-        QueryRefused: The metric name is invalid or reserved, a label is invalid, or there are too
+        QueryError: The metric name is invalid or reserved, a label is invalid, or there are too
             many labels.
     """
     non_empty = {name: value for name, value in labels.items() if value}
     if not METRIC.fullmatch(non_empty.get(NAME, "")):
-        raise QueryRefused(f"invalid metric name: {non_empty.get(NAME, '')[:80]!r}", BAD_DATA)
+        raise QueryError(f"invalid metric name: {non_empty.get(NAME, '')[:80]!r}", BAD_DATA)
     if len(non_empty) > LABELS_MAX:
-        raise QueryRefused(f"a series can have at most {LABELS_MAX} labels", BAD_DATA)
+        raise QueryError(f"a series can have at most {LABELS_MAX} labels", BAD_DATA)
     for name, value in non_empty.items():
         if not LABEL.fullmatch(name) or len(value) > VALUE_CHARS_MAX or "\0" in value:
-            raise QueryRefused(f"label {name[:80]!r} has an invalid name or value", BAD_DATA)
-    if non_empty[NAME].startswith(OWN):
-        raise QueryRefused(f"metric names that begin with {OWN} are reserved", BAD_DATA)
+            raise QueryError(f"label {name[:80]!r} has an invalid name or value", BAD_DATA)
+    if non_empty[NAME].startswith(CLOUD_PREFIX):
+        raise QueryError(f"metric names that begin with {CLOUD_PREFIX} are reserved", BAD_DATA)
     return non_empty
 
 
@@ -103,13 +105,13 @@ async def ids_of(
     ]
     old = [digest for digest, entry in entries.items() if entry.until_us <= now_us]
     unsure = new + old
-    for at in range(0, len(unsure), AT_ONCE):
-        batch = {digest: labels_by_digest[digest] for digest in unsure[at : at + AT_ONCE]}
-        entries |= await _written_down(service, project_id, batch)
+    for at in range(0, len(unsure), BATCH_SIZE):
+        batch = {digest: labels_by_digest[digest] for digest in unsure[at : at + BATCH_SIZE]}
+        entries |= await _upsert_series(service, project_id, batch)
     return entries
 
 
-async def _written_down(
+async def _upsert_series(
     service: Service, project_id: str, labels_by_digest: Mapping[str, Labels]
 ) -> dict[str, CachedSeries]:
     """Create the missing series and mark stale ones as seen, in one transaction."""
@@ -126,24 +128,27 @@ async def _written_down(
             await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
     names_of = {digest: entry.metric_id for digest, entry in existing.items()}
     names_of |= {row["digest"]: row["id"] for row in new_rows}
-    return {digest: CachedSeries(name, now_us + SEEN_US) for digest, name in names_of.items()}
+    return {
+        digest: CachedSeries(name, now_us + LAST_SEEN_REFRESH_US)
+        for digest, name in names_of.items()
+    }
 
 
-async def forget(service: Service) -> int:
+async def purge_expired(service: Service) -> int:
     """Delete one batch of series that were last written before the retention period.
 
     Returns:
         The number of series deleted.
     """
-    until_us = service.now_us() - KEEP_S * 1_000_000 - SEEN_US
-    expired_query = sa.select(SERIES.c.id).where(SERIES.c.seen_us < until_us).limit(AT_ONCE)
+    until_us = service.now_us() - RETENTION_S * 1_000_000 - LAST_SEEN_REFRESH_US
+    expired_query = sa.select(SERIES.c.id).where(SERIES.c.seen_us < until_us).limit(BATCH_SIZE)
     async with service.database.read() as db:
         if not (await db.execute(expired_query)).first():
             return 0
     async with service.database.write() as db:
         names = list((await db.execute(expired_query)).scalars())
         await rows.delete(db, SERIES, SERIES.c.id.in_(names))
-    await metrics.forget(service, names)
+    await metrics.delete_points(service, names)
     return len(names)
 
 
@@ -164,13 +169,13 @@ async def _load_series(
     db: Connection, project_id: str, digests: Sequence[str]
 ) -> dict[str, CachedSeries]:
     entries: dict[str, CachedSeries] = {}
-    for at in range(0, len(digests), AT_ONCE):
-        in_batch = SERIES.c.digest.in_(digests[at : at + AT_ONCE])
+    for at in range(0, len(digests), BATCH_SIZE):
+        in_batch = SERIES.c.digest.in_(digests[at : at + BATCH_SIZE])
         statement = sa.select(SERIES.c.digest, SERIES.c.id, SERIES.c.seen_us).where(
             SERIES.c.project_id == project_id, in_batch
         )
         entries |= {
-            row["digest"]: CachedSeries(row["id"], row["seen_us"] + SEEN_US)
+            row["digest"]: CachedSeries(row["id"], row["seen_us"] + LAST_SEEN_REFRESH_US)
             for row in await rows.fetch_all(db, statement)
         }
     return entries
@@ -199,7 +204,7 @@ def condition_of(matchers: Iterable[Matcher]) -> Callable[[Mapping[str, str]], b
     A missing label counts as empty.
 
     Raises:
-        QueryRefused: A regular expression is invalid.
+        QueryError: A regular expression is invalid.
     """
     tests = [_test(*matcher) for matcher in matchers]
     return lambda labels: all(test(labels) for test in tests)
@@ -218,7 +223,7 @@ class TenantScope(NamedTuple):
     """The set of series that a caller can see.
 
     A caller sees the series written to its project, and the cloud's metrics for that project. With
-    `of_all`, it also sees the cloud's metrics for all projects and the metrics of the cloud's
+    `all_projects`, it also sees the cloud's metrics for all projects and the metrics of the cloud's
     processes.
 
     Series written to other projects are never visible. They use the same labels in every project
@@ -227,7 +232,7 @@ class TenantScope(NamedTuple):
     """
 
     project_id: str
-    of_all: bool
+    all_projects: bool
 
 
 async def matching(
@@ -236,7 +241,7 @@ async def matching(
     """Return the visible series that match a selector, yielding between batches.
 
     Raises:
-        QueryRefused: More than `FOUND_MAX` series match.
+        QueryError: More than `MATCHED_MAX` series match.
     """
     name = next(
         (value for label, operator, value in matchers if (label, operator) == (NAME, "=")), None
@@ -245,24 +250,24 @@ async def matching(
     resource_labels = {
         label: value
         for label, operator, value in matchers
-        if label in ABOUT and operator == "=" and value and value.isprintable()
+        if label in RESOURCE_LABELS and operator == "=" and value and value.isprintable()
     }
     is_match = condition_of(matchers)
     matches: list[Series] = []
     # Store hashes, because this many label sets would burden the garbage collector.
     seen_hashes = set[int]()
     for source in (
-        _sent(sight, name, resource_labels),
+        _remote_write_source(sight, name, resource_labels),
         _cloud_source(sight, name, resource_labels),
     ):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
-        for at in range(0, len(ids), AT_ONCE):
-            batch_query = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
+        for at in range(0, len(ids), BATCH_SIZE):
+            batch_query = source.rows.where(source.key.in_(ids[at : at + BATCH_SIZE]))
             async with database.read() as db:
                 batch_rows = await rows.fetch_all(db, batch_query.order_by(source.key))
-            async for row in in_turns(batch_rows, max(1, 2 * AT_ONCE // (1 + len(matchers)))):
-                if row["project_id"] not in source.projects and not sight.of_all:
+            async for row in in_turns(batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))):
+                if row["project_id"] not in source.projects and not sight.all_projects:
                     continue  # The row has moved to another project since the ID query.
                 candidate = source.read(row)
                 label_hash = hash(tuple(candidate.labels.items()))
@@ -272,15 +277,15 @@ async def matching(
                 seen_hashes.add(label_hash)
                 if is_match(candidate.labels):
                     matches.append(candidate)
-            if len(matches) > FOUND_MAX:
-                text = f"a selector matches more than {FOUND_MAX} series: add more label matchers"
-                raise QueryRefused(text)
+            if len(matches) > MATCHED_MAX:
+                text = f"a selector matches more than {MATCHED_MAX} series: add more label matchers"
+                raise QueryError(text)
             await yield_to_others()
     return matches
 
 
-def _sent(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
-    visible_projects = {sight.project_id} | ({SERVICE.project_id} if sight.of_all else set())
+def _remote_write_source(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+    visible_projects = {sight.project_id} | ({SERVICE.project_id} if sight.all_projects else set())
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(visible_projects))
     if name is not None:
         ids = ids.where(SERIES.c.name == name)
@@ -304,13 +309,13 @@ def _cloud_source(sight: TenantScope, name: str | None, resource_labels: Labels)
     ]
     row_query = sa.select(*columns).join(RESOURCES, now)
     ids = sa.select(METRICS.c.id).join(RESOURCES, now).where(METRICS.c.name.is_not(None))
-    if not sight.of_all:
+    if not sight.all_projects:
         ids = ids.where(RESOURCES.c.project_id == sight.project_id)
     if name is not None:
-        is_ours = name.startswith(OWN) and METRIC.fullmatch(name)
+        is_ours = name.startswith(CLOUD_PREFIX) and METRIC.fullmatch(name)
         # Characters that Prometheus forbids in names appear as `_`, which LIKE treats as any
         # character.
-        same = METRICS.c.name.like(name.removeprefix(OWN))
+        same = METRICS.c.name.like(name.removeprefix(CLOUD_PREFIX))
         ids = ids.where(same if is_ours else sa.false())
     resource = RESOURCES.c.original_resource_id
     if "resource" in resource_labels:
@@ -320,15 +325,15 @@ def _cloud_source(sight: TenantScope, name: str | None, resource_labels: Labels)
         ids = ids.where(
             (resource == resource_labels["instance"]) | (server == resource_labels["instance"])
         )
-    return Source(ids, row_query, METRICS.c.id, _measured, {sight.project_id})
+    return Source(ids, row_query, METRICS.c.id, _cloud_series, {sight.project_id})
 
 
 def name_of(meter: str) -> str:
     """Return the Prometheus series name for a meter."""
-    return OWN + STRANGE.sub("_", meter)
+    return CLOUD_PREFIX + INVALID_CHARACTER.sub("_", meter)
 
 
-def _measured(row: Row) -> Series:
+def _cloud_series(row: Row) -> Series:
     return Series(row["id"], _labels(row))
 
 
@@ -340,7 +345,9 @@ def _labels(row: Row) -> Labels:
     if not isinstance(server, str):
         server = ""
     labels: dict[str, Any] = {
-        LEADING.sub("_", STRANGE.sub("_", parts[0])): parts[2] if len(parts) > 2 else resource,
+        LEADING.sub("_", INVALID_CHARACTER.sub("_", parts[0])): parts[2]
+        if len(parts) > 2
+        else resource,
         NAME: name_of(row["name"]),
         "publisher": "ceilometer",
         "type": parts[1] if len(parts) > 1 else parts[0],

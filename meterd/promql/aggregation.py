@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.text import number_text
 from meterd.promql.vector import (
@@ -112,7 +112,7 @@ def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
     """
     values, present = _stacked(rows)
     if np.isnan(count).any() or (np.abs(count) > 1 << 62).any():
-        raise QueryRefused("Scalar value overflows int64")
+        raise QueryError("Scalar value overflows int64")
     order = np.lexsort((-values if largest else values, ~present), axis=0)  # NaN sorts last.
     rank = np.empty_like(order)
     np.put_along_axis(rank, order, np.arange(len(rows))[:, None], 0)
@@ -129,7 +129,7 @@ def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     steps = present.shape[1]
     different, number = np.unique(values[present], return_inverse=True)
     if len(different) > GROUPS_MAX or len(different) * steps > CELLS_MAX:
-        raise QueryRefused(
+        raise QueryError(
             f"count_values would produce more than {GROUPS_MAX} series, or too many points"
         )
     places = number * steps + np.nonzero(present)[1]
@@ -169,7 +169,7 @@ def aggregated(
     """Apply an aggregation operator to rows.
 
     Raises:
-        QueryRefused: The operator is unsupported, its parameter is out of range, or the result is
+        QueryError: The operator is unsupported, its parameter is out of range, or the result is
             too large.
     """
     result: list[Row] = []
@@ -188,6 +188,6 @@ def aggregated(
             elif operation in SIMPLE:
                 group_values = SIMPLE[operation](values, present)
             else:
-                raise QueryRefused(f"the operator {operation} is not supported", "bad_data")
+                raise QueryError(f"the operator {operation} is not supported", "bad_data")
             result.append(Row(group_labels, group_values, np.asarray(present.any(0))))
     return _summed(result) if operation == "count_values" else result

@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from meterd.aggregates.offload import turns_aside
+from meterd.aggregates.offload import run_coroutine_in_thread
 from meterd.points import END_NS, START_NS, Points
 from meterd.promql import query as queries
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.evaluate import Evaluation, Query
 from meterd.promql.query import Matcher, Selector, SelectorRange
 from meterd.promql.range_functions import Samples
@@ -50,11 +50,11 @@ class QueryRequest(msgspec.Struct, frozen=True):
     longer_ms: dict[str, int] = {}
 
 
-def _needs(query_request: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
+def _selector_ranges(query_request: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
     """Return each distinct selector with the time range of the samples it needs."""
     ranges: dict[Selector, tuple[int, int]] = {}
     need: SelectorRange
-    for need in queries.needs(
+    for need in queries.selector_ranges(
         root, query_request.start_ms, query_request.end_ms, query_request.lookback_ms
     ):
         first, last = ranges.get(need.selector, (need.first_ms, need.last_ms))
@@ -66,12 +66,13 @@ async def selectors(points: Points, request: Any) -> list[list[Matcher]]:
     """Return the selectors of a query, each as a list of (label, operator, value).
 
     Raises:
-        QueryRefused: The query is invalid.
+        QueryError: The query is invalid.
     """
     del points
     query_request = msgspec.convert(request, QueryRequest)
     return [
-        list(selector) for selector in _needs(query_request, queries.parsed(query_request.query))
+        list(selector)
+        for selector in _selector_ranges(query_request, queries.parse_query(query_request.query))
     ]
 
 
@@ -79,14 +80,14 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     """Evaluate a query and return `{"resultType": …, "result": …}`.
 
     Raises:
-        QueryRefused: The query is invalid or exceeds a limit.
+        QueryError: The query is invalid or exceeds a limit.
     """
     query_request = msgspec.convert(request, QueryRequest)
-    root = queries.parsed(query_request.query)
+    root = queries.parse_query(query_request.query)
     times = _times(query_request)
-    needs = _needs(query_request, root)
+    needs = _selector_ranges(query_request, root)
     if len(needs) != len(query_request.series):
-        raise QueryRefused("series must be provided for each selector", "bad_data")
+        raise QueryError("series must be provided for each selector", "bad_data")
     loaded: dict[Selector, list[tuple[Labels, Samples]]] = {}
     count, query = (
         0,
@@ -106,17 +107,19 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
         loaded[selector] = await _read(points, series, first_ms, last_ms, SAMPLES_MAX - count)
         count += sum(len(samples.times) for _, samples in loaded[selector])
     evaluation = Evaluation(query, loaded)
-    return await turns_aside(partial(_answered, evaluation, query_request, root, times))
+    return await run_coroutine_in_thread(
+        partial(_evaluate_request, evaluation, query_request, root, times)
+    )
 
 
-async def _answered(
+async def _evaluate_request(
     evaluation: Evaluation, query_request: QueryRequest, root: Any, times: Times
 ) -> Any:
     if not query_request.step_ms and queries.is_range(root):
         windows = await evaluation.ranges(root, times)
-        return _matrix([(labels, _within(window)) for labels, window in windows])
+        return _matrix([(labels, _window_samples(window)) for labels, window in windows])
     value = await evaluation.value(root, times)
-    return _range(value, times) if query_request.step_ms else _moment(value, times)
+    return _range(value, times) if query_request.step_ms else _instant_result(value, times)
 
 
 def _times(query_request: QueryRequest) -> Times:
@@ -127,7 +130,7 @@ def _times(query_request: QueryRequest) -> Times:
             "exceeded maximum resolution of 11,000 points per timeseries. Try decreasing the "
             "query resolution (?step=XX)"
         )
-        raise QueryRefused(message, "bad_data")
+        raise QueryError(message, "bad_data")
     return np.arange(
         query_request.start_ms, query_request.end_ms + 1, query_request.step_ms, dtype=np.int64
     )
@@ -143,7 +146,7 @@ async def _read(
     """Read the samples of the series from `first_ms` to `last_ms`, inclusive.
 
     Raises:
-        QueryRefused: There are more than `most` samples.
+        QueryError: There are more than `most` samples.
     """
     loaded: list[tuple[Labels, Samples]] = []
     start_ns, stop_ns = max(first_ms * MS_NS, START_NS), min((last_ms + 1) * MS_NS, END_NS)
@@ -153,7 +156,7 @@ async def _read(
         read = await points.read(ids, start_ns, stop_ns)
         most -= sum(len(stored_series.timestamps) for stored_series in read.values())
         if most < 0:
-            raise QueryRefused(f"the query needs more than {SAMPLES_MAX} samples: narrow the query")
+            raise QueryError(f"the query needs more than {SAMPLES_MAX} samples: narrow the query")
         for metric_id, labels in batch:
             if metric_id in read:
                 stored = read[metric_id]
@@ -162,7 +165,7 @@ async def _read(
     return loaded
 
 
-def _within(window: Any) -> Samples:
+def _window_samples(window: Any) -> Samples:
     """Return the samples in the single window of an instant query."""
     part = slice(int(window.start[0]), int(window.end[0]))
     return Samples(window.samples.times[part], window.samples.values[part])
@@ -181,7 +184,7 @@ def _seconds(time_ms: int) -> float:
 
 def _matrix(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
     if sum(len(samples.times) for _, samples in labelled_samples) > VALUES_MAX:
-        raise QueryRefused(f"the result would have more than {VALUES_MAX} values")
+        raise QueryError(f"the result would have more than {VALUES_MAX} values")
     result = [
         {"metric": dict(labels), "values": _pairs(*samples)}
         for labels, samples in labelled_samples
@@ -198,7 +201,7 @@ def _range(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
         message = (
             'invalid expression type "string" for range query, must be Scalar or instant Vector'
         )
-        raise QueryRefused(message, "bad_data")
+        raise QueryError(message, "bad_data")
     if isinstance(value, list):
         return _matrix(
             [(row.labels, Samples(times[row.present], row.values[row.present])) for row in value]
@@ -206,7 +209,7 @@ def _range(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
     return _matrix([({}, Samples(times, value))])
 
 
-def _moment(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
+def _instant_result(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
     seconds = _seconds(int(times[0]))
     if isinstance(value, str):
         return {"resultType": "string", "result": (seconds, value)}

@@ -7,11 +7,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meterd.promql.errors import QueryRefused
-from meterd.promql.vector import NAME, Flags, Floats, Labels, Row, united, unnamed
+from meterd.promql.errors import QueryError
+from meterd.promql.vector import NAME, Flags, Floats, Labels, Row, merge_rows, without_name
 
-MANY = "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)"
-TWICE = "multiple matches for labels: grouping labels must ensure unique matches"
+AMBIGUOUS_MATCH_ERROR = (
+    "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)"
+)
+DUPLICATE_MATCH_ERROR = "multiple matches for labels: grouping labels must ensure unique matches"
 PAIRS_MAX = 200_000  # Maximum number of series pairs that one operator may match.
 
 ARITHMETIC: Mapping[str, Callable[[Floats, Floats], Floats]] = {
@@ -57,7 +59,7 @@ class Matching(NamedTuple):
         )
 
 
-def of_numbers(operation: str, left: Floats, right: Floats) -> Floats:
+def apply_to_scalars(operation: str, left: Floats, right: Floats) -> Floats:
     """Apply an operator to two scalars. A comparison returns 0 or 1."""
     if operation in ARITHMETIC:
         return ARITHMETIC[operation](left, right)
@@ -78,14 +80,14 @@ def with_number(
             passes = row.present & COMPARISONS[operation](left, right)
             result.append(row._replace(present=passes))
         else:
-            values = of_numbers(operation, left, right)
-            result.append(Row(unnamed(row.labels), values, row.present))
+            values = apply_to_scalars(operation, left, right)
+            result.append(Row(without_name(row.labels), values, row.present))
     return _result_rows(result)
 
 
 def _result_rows(rows: Sequence[Row]) -> list[Row]:
     non_empty = [row for row in rows if row.present.any()]
-    return united(non_empty, "vector cannot contain metrics with the same labelset")
+    return merge_rows(non_empty, "vector cannot contain metrics with the same labelset")
 
 
 def _by_signature(
@@ -104,7 +106,7 @@ def _any(rows: Sequence[Row], steps: int) -> Flags:
     return present
 
 
-def of_sets(
+def apply_set_operator(
     operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
 ) -> list[Row]:
     """Apply one of the set operators `and`, `or` and `unless`."""
@@ -152,13 +154,13 @@ def _labels(operation: str, many: Labels, one_side: Labels, matching: Matching) 
     return labels
 
 
-def of_series(
+def apply_to_vectors(
     operation: str, left: Sequence[Row], right: Sequence[Row], matching: Matching
 ) -> list[Row]:
     """Apply an arithmetic or comparison operator to each matched pair of series.
 
     Raises:
-        QueryRefused: A match is ambiguous, or there are more than `PAIRS_MAX` pairs.
+        QueryError: A match is ambiguous, or there are more than `PAIRS_MAX` pairs.
     """
     swapped = matching.many == "right"
     many, ones = (right, left) if swapped else (left, right)
@@ -171,7 +173,7 @@ def of_series(
                 "operation: many-to-many matching not allowed: matching labels must be unique "
                 "on one side"
             )
-            raise QueryRefused(message)
+            raise QueryError(message)
     result, count = [], 0
     matched_steps: dict[tuple[tuple[str, str], ...], Flags] = {}
     for row in many:
@@ -179,11 +181,11 @@ def of_series(
         for partner in partners.get(key, ()):
             count += 1
             if count > PAIRS_MAX:
-                raise QueryRefused(f"a binary operation matches more than {PAIRS_MAX} series")
+                raise QueryError(f"a binary operation matches more than {PAIRS_MAX} series")
             present = row.present & partner.present
             if not matching.many:
                 if key in matched_steps and (matched_steps[key] & present).any():
-                    raise QueryRefused(MANY)
+                    raise QueryError(AMBIGUOUS_MATCH_ERROR)
                 matched_steps[key] = (
                     matched_steps[key] | present if key in matched_steps else present
                 )
@@ -191,8 +193,8 @@ def of_series(
             if operation in COMPARISONS and not matching.as_flag:
                 present, values = present & COMPARISONS[operation](a, b), a
             else:
-                values = of_numbers(operation, a, b)
+                values = apply_to_scalars(operation, a, b)
             if present.any():
                 labels = _labels(operation, row.labels, partner.labels, matching)
                 result.append(Row(labels, values, present))
-    return united(result, TWICE)
+    return merge_rows(result, DUPLICATE_MATCH_ERROR)

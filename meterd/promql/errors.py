@@ -10,7 +10,7 @@ from core.errors import Refused
 BAD_DATA, EXECUTION = "bad_data", "execution"
 
 
-class QueryRefused(Refused):
+class QueryError(Refused):
     """A query that cannot be evaluated. `code` is the Prometheus error type."""
 
     def __init__(self, message: str, kind: str = EXECUTION) -> None:

@@ -13,7 +13,7 @@ import numpy as np
 import promql_parser as parser
 
 from meterd.promql import aggregation, binary_operators, functions, range_functions
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.query import (
     SUBQUERY_STEP_MS,
     Selector,
@@ -28,14 +28,14 @@ from meterd.promql.vector import (
     Labels,
     Row,
     Times,
-    united,
-    unnamed,
+    merge_rows,
+    without_name,
 )
 
 SUBQUERY_STEPS_MAX = 50_000
 VALUES_MAX = 20_000_000  # Series times steps, totalled over all selectors of a query.
 
-Held = Mapping[Selector, Sequence[tuple[Labels, Samples]]]
+LoadedSamples = Mapping[Selector, Sequence[tuple[Labels, Samples]]]
 Value = Floats | str | list[Row]
 
 
@@ -55,16 +55,16 @@ class Query(NamedTuple):
 class Evaluation:
     """The evaluation of one query over preloaded samples."""
 
-    def __init__(self, query: Query, loaded: Held) -> None:
+    def __init__(self, query: Query, loaded: LoadedSamples) -> None:
         self._query = query
-        self._held = loaded
+        self._samples = loaded
         self._values = 0
 
     async def value(self, node: Any, times: Times) -> Value:
         """Evaluate an expression at each time, returning a scalar, string or vector.
 
         Raises:
-            QueryRefused: The expression is unsupported or exceeds a limit.
+            QueryError: The expression is unsupported or exceeds a limit.
         """
         with np.errstate(all="ignore"):
             return await self._value(node, times)
@@ -74,11 +74,11 @@ class Evaluation:
 
         This also yields between operations that are nested in each other.
         """
-        result = await self._worked_out(node, times)
+        result = await self._evaluate_node(node, times)
         await asyncio.sleep(0)
         return result
 
-    async def _worked_out(self, node: Any, times: Times) -> Value:
+    async def _evaluate_node(self, node: Any, times: Times) -> Value:
         if isinstance(node, parser.ParenExpr):
             return await self._value(node.expr, times)
         if isinstance(node, parser.NumberLiteral):
@@ -95,7 +95,7 @@ class Evaluation:
             return await self._aggregate(node, times)
         if isinstance(node, parser.Call):
             return await self._call(node, times)
-        raise QueryRefused(f"{type(node).__name__} is not allowed at this position", "bad_data")
+        raise QueryError(f"{type(node).__name__} is not allowed at this position", "bad_data")
 
     async def rows(self, node: Any, times: Times) -> list[Row]:
         """Evaluate an expression of type instant vector."""
@@ -110,15 +110,15 @@ class Evaluation:
         return result
 
     def _count(self, values: int) -> None:
-        """Count values against `VALUES_MAX` and raise QueryRefused beyond it.
+        """Count values against `VALUES_MAX` and raise QueryError beyond it.
 
         The limit bounds memory even if the expression retains every value.
         """
         self._values += values
         if self._values > VALUES_MAX:
-            raise QueryRefused("the query has too many series and steps: narrow the query")
+            raise QueryError("the query has too many series and steps: narrow the query")
 
-    def _moved(self, node: Any, times: Times) -> Times:
+    def _shifted_times(self, node: Any, times: Times) -> Times:
         fixed = fixed_ms(node, self._query.start_ms, self._query.end_ms)
         moved = times if fixed is None else np.full(len(times), fixed, np.int64)
         return moved - milliseconds(node.offset)
@@ -128,8 +128,8 @@ class Evaluation:
 
         If `when` is true, return the sample's timestamp in seconds instead of its value.
         """
-        moved, result = self._moved(node, times), []
-        selected = self._held.get(selector_of(node), ())
+        moved, result = self._shifted_times(node, times), []
+        selected = self._samples.get(selector_of(node), ())
         self._count(len(selected) * len(times))
         for labels, samples in selected:
             await asyncio.sleep(0)
@@ -151,10 +151,10 @@ class Evaluation:
             node = node.expr
         length = milliseconds(node.range)
         if isinstance(node, parser.MatrixSelector):
-            until = self._moved(node.vector_selector, times)
-            selected = self._held.get(selector_of(node.vector_selector), ())
+            until = self._shifted_times(node.vector_selector, times)
+            selected = self._samples.get(selector_of(node.vector_selector), ())
         else:
-            until = self._moved(node, times)
+            until = self._shifted_times(node, times)
             selected = await self._subquery(node, until, length)
         self._count(len(selected) * len(times))
         result = []
@@ -172,7 +172,7 @@ class Evaluation:
         first = -((length_ms - int(until.min())) // step) * step
         last = int(until.max())
         if (last - first) // step >= SUBQUERY_STEPS_MAX:  # Check before allocating the steps.
-            raise QueryRefused(f"a subquery can have at most {SUBQUERY_STEPS_MAX} steps")
+            raise QueryError(f"a subquery can have at most {SUBQUERY_STEPS_MAX} steps")
         grid = np.arange(first, last + 1, step, dtype=np.int64)
         if not len(grid):
             return []
@@ -185,8 +185,8 @@ class Evaluation:
         how = _matching_of(node.modifier)
         if isinstance(left, list) and isinstance(right, list):
             if operation in binary_operators.SETS:
-                return binary_operators.of_sets(operation, left, right, how)
-            return binary_operators.of_series(operation, left, right, how)
+                return binary_operators.apply_set_operator(operation, left, right, how)
+            return binary_operators.apply_to_vectors(operation, left, right, how)
         assert not isinstance(left, str)
         assert not isinstance(right, str)
         if isinstance(left, list):
@@ -197,7 +197,7 @@ class Evaluation:
             return binary_operators.with_number(
                 operation, right, left, first=True, as_flag=how.as_flag
             )
-        return binary_operators.of_numbers(operation, left, right)
+        return binary_operators.apply_to_scalars(operation, left, right)
 
     async def _aggregate(self, node: Any, times: Times) -> list[Row]:
         rows = await self.rows(node.expr, times)
@@ -216,11 +216,12 @@ class Evaluation:
             return await self._absent(name, arguments[0], times)
         if name == "timestamp" and isinstance(_bare(arguments[0]), parser.VectorSelector):
             rows = await self._latest(_bare(arguments[0]), times, when=True)
-            return united(
-                [row._replace(labels=unnamed(row.labels)) for row in rows], functions.SAME
+            return merge_rows(
+                [row._replace(labels=without_name(row.labels)) for row in rows],
+                functions.DUPLICATE_LABELS_ERROR,
             )
         argument_values = [await self._value(argument, times) for argument in arguments]
-        return _called(name, argument_values, times)
+        return _call_function(name, argument_values, times)
 
     async def _over_ranges(self, name: str, arguments: list[Any], times: Times) -> list[Row]:
         numbers, ranges = [], []
@@ -237,9 +238,9 @@ class Evaluation:
                 await asyncio.sleep(0)
             values, present = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
             if present.any():
-                result_labels = labels if name == "last_over_time" else unnamed(labels)
+                result_labels = labels if name == "last_over_time" else without_name(labels)
                 result.append(Row(result_labels, values, present))
-        return united(result, functions.SAME)
+        return merge_rows(result, functions.DUPLICATE_LABELS_ERROR)
 
     async def _absent(self, name: str, argument: Any, times: Times) -> list[Row]:
         """Return a series that has a value at each step where the argument has none.
@@ -258,7 +259,7 @@ class Evaluation:
         return [Row(_absent_labels(argument), np.ones(len(times)), ~present)]
 
 
-def _called(name: str, arguments: list[Value], times: Times) -> Value:
+def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
     """Evaluate a function that depends only on its argument values and the step times."""
     seconds, steps = times / 1000, len(times)
     if name == "time":
@@ -277,8 +278,9 @@ def _called(name: str, arguments: list[Value], times: Times) -> Value:
     if name in {"sort", "sort_desc"}:
         return functions.ordered(rows, descending=name == "sort_desc")
     if name == "timestamp":
-        return united(
-            [Row(unnamed(row.labels), seconds, row.present) for row in rows], functions.SAME
+        return merge_rows(
+            [Row(without_name(row.labels), seconds, row.present) for row in rows],
+            functions.DUPLICATE_LABELS_ERROR,
         )
     if name == "histogram_quantile":
         return functions.histogram_quantiles(numbers[0], rows)
@@ -298,8 +300,9 @@ def _bare(node: Any) -> Any:
 
 def _negative(value: Value) -> Value:
     if isinstance(value, list):
-        return united(
-            [Row(unnamed(row.labels), -row.values, row.present) for row in value], functions.SAME
+        return merge_rows(
+            [Row(without_name(row.labels), -row.values, row.present) for row in value],
+            functions.DUPLICATE_LABELS_ERROR,
         )
     assert not isinstance(value, str)
     return -value
@@ -333,7 +336,7 @@ def _matching_of(modifier: Any) -> binary_operators.Matching:
     )
     clause = modifier.matching
     if modifier.fill_values.lhs is not None or modifier.fill_values.rhs is not None:
-        raise QueryRefused("fill modifiers are not supported", "bad_data")
+        raise QueryError("fill modifiers are not supported", "bad_data")
     return binary_operators.Matching(
         labels=frozenset(clause.labels if clause else ()),
         on=clause is not None and clause.type == parser.LabelModifierType.Include,

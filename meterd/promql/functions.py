@@ -9,22 +9,22 @@ from typing import Any
 
 import numpy as np
 
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.pattern import pattern_of
 from meterd.promql.vector import (
     Flags,
     Floats,
     Labels,
     Row,
-    united,
-    unnamed,
+    merge_rows,
+    without_name,
 )
 
 # Without a limit, nested functions could double a label's length repeatedly.
 LABEL_CHARS_MAX = 8192
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
 REFERENCE = re.compile(r"\$(?:(\$)|(\w+)|\{(\w+)\})")
-SAME = "vector cannot contain metrics with the same labelset"
+DUPLICATE_LABELS_ERROR = "vector cannot contain metrics with the same labelset"
 
 
 def _rounded(values: Floats, to: Floats | None = None) -> Floats:
@@ -110,7 +110,7 @@ def label_replaced(
     references (`$1`) expanded.
 
     Raises:
-        QueryRefused: The pattern or label is invalid, or two results have the same labels.
+        QueryError: The pattern or label is invalid, or two results have the same labels.
     """
     pattern = pattern_of(text)
     _check_label(label, "label_replace")
@@ -122,7 +122,7 @@ def label_replaced(
             if match is None
             else row._replace(labels=_set(row.labels, label, _expanded(template, match)))
         )
-    return united(result, SAME)
+    return merge_rows(result, DUPLICATE_LABELS_ERROR)
 
 
 def _expanded(template: str, match: Any) -> str:
@@ -140,21 +140,21 @@ def _expanded(template: str, match: Any) -> str:
 
 def _set(labels: Labels, name: str, value: str) -> Labels:
     if len(value) > LABEL_CHARS_MAX:
-        raise QueryRefused(f"a label value can have at most {LABEL_CHARS_MAX} characters")
+        raise QueryError(f"a label value can have at most {LABEL_CHARS_MAX} characters")
     rest = {key: label_value for key, label_value in labels.items() if key != name}
     return {**rest, name: value} if value else rest
 
 
 def _check_label(name: str, function: str) -> None:
     if not LABEL.fullmatch(name):
-        raise QueryRefused(f"invalid destination label name in {function}(): {name[:100]}")
+        raise QueryError(f"invalid destination label name in {function}(): {name[:100]}")
 
 
 def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str) -> list[Row]:
     """Implement `label_join`: set `label` to the joined values of the `sources` labels.
 
     Raises:
-        QueryRefused: The label is invalid or too long, or two results have the same labels.
+        QueryError: The label is invalid or too long, or two results have the same labels.
     """
     _check_label(label, "label_join")
     joined = [
@@ -165,7 +165,7 @@ def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str)
         )
         for row in rows
     ]
-    return united(joined, SAME)
+    return merge_rows(joined, DUPLICATE_LABELS_ERROR)
 
 
 def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
@@ -197,10 +197,10 @@ def histogram_quantiles(share: Floats, rows: Sequence[Row]) -> list[Row]:
         histograms.setdefault(tuple(sorted(rest.items())), []).append((bound, row))
     with np.errstate(all="ignore"):
         quantiles = [
-            _quantile(unnamed(dict(labels)), buckets, share)
+            _quantile(without_name(dict(labels)), buckets, share)
             for labels, buckets in histograms.items()
         ]
-    return united(quantiles, SAME)
+    return merge_rows(quantiles, DUPLICATE_LABELS_ERROR)
 
 
 def _quantile(labels: Labels, buckets: list[tuple[float, Row]], share: Floats) -> Row:
@@ -251,14 +251,14 @@ def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> li
     """Apply a function to each value of each row.
 
     Raises:
-        QueryRefused: The function is unsupported, or two results have the same labels.
+        QueryError: The function is unsupported, or two results have the same labels.
     """
     function = ELEMENTS.get(name) or CALENDAR.get(name)
     if function is None:
-        raise QueryRefused(f"the function {name} is not supported", "bad_data")
+        raise QueryError(f"the function {name} is not supported", "bad_data")
     if name == "clamp":
         rows = [row._replace(present=row.present & ~(numbers[0] > numbers[1])) for row in rows]
     results = [
-        Row(unnamed(row.labels), function(row.values, *numbers), row.present) for row in rows
+        Row(without_name(row.labels), function(row.values, *numbers), row.present) for row in rows
     ]
-    return united([row for row in results if row.present.any()], SAME)
+    return merge_rows([row for row in results if row.present.any()], DUPLICATE_LABELS_ERROR)

@@ -6,18 +6,18 @@ from typing import Any
 
 import re2
 
-from meterd.promql.errors import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryError
 
 
 def pattern_of(text: str) -> Any:
     """Compile a regular expression that is anchored at both ends.
 
     Raises:
-        QueryRefused: The expression is invalid.
+        QueryError: The expression is invalid.
     """
     options = re2.Options()
     options.log_errors = False
     try:
         return re2.compile(f"^(?s:{text})$", options)
     except re2.error as error:
-        raise QueryRefused(f"invalid regular expression: {error}", BAD_DATA) from None
+        raise QueryError(f"invalid regular expression: {error}", BAD_DATA) from None

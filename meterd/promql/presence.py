@@ -11,7 +11,7 @@ from meterd.points import END_NS, Points
 
 MS_NS = 1_000_000
 HOUR_NS = 3_600_000 * MS_NS
-SERIES_AT_ONCE = 200
+SERIES_PER_BATCH = 200
 
 
 class PresenceQuery(msgspec.Struct, frozen=True):
@@ -27,8 +27,8 @@ async def present(points: Points, request: Any) -> list[str]:
     query = msgspec.convert(request, PresenceQuery)
     start_ns, stop_ns = max(query.start_ms * MS_NS, 0), min((query.end_ms + 1) * MS_NS, END_NS)
     present_ids: set[str] = set()
-    for at in range(0, len(query.metric_ids), SERIES_AT_ONCE):
-        newest = await points.newest(query.metric_ids[at : at + SERIES_AT_ONCE])
+    for at in range(0, len(query.metric_ids), SERIES_PER_BATCH):
+        newest = await points.newest(query.metric_ids[at : at + SERIES_PER_BATCH])
         present_ids |= {name for name, last in newest.items() if start_ns <= last < stop_ns}
         later = {name for name, last in newest.items() if last >= stop_ns}
         present_ids |= await _with_points(points, later, start_ns, stop_ns)

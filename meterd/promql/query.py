@@ -1,7 +1,7 @@
 """PromQL parsing, and analysis of the series and time ranges that a query needs. Pure.
 
-`needs` works without reading any data. The API process then resolves each selector against the
-series of the caller's project.
+`selector_ranges` works without reading any data. The API process then resolves each selector
+against the series of the caller's project.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import promql_parser as parser
 
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.vector import NAME
 
 QUERY_CHARS_MAX = 16_384
@@ -65,23 +65,23 @@ class SelectorRange(NamedTuple):
     last_ms: int
 
 
-def parsed(text: str) -> Any:
+def parse_query(text: str) -> Any:
     """Parse a query and return its syntax tree.
 
     Raises:
-        QueryRefused: The query is malformed or exceeds a size, depth or time limit.
+        QueryError: The query is malformed or exceeds a size, depth or time limit.
     """
     if len(text) > QUERY_CHARS_MAX:
-        raise QueryRefused(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
+        raise QueryError(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
     signs = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
     if _depth(signs) > DEPTH_MAX:
-        raise QueryRefused(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
+        raise QueryError(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
     if sum(1 for _ in OPERATOR.finditer(signs)) > SIGNS_MAX:
-        raise QueryRefused(f"a query can have at most {SIGNS_MAX} operator symbols", "bad_data")
+        raise QueryError(f"a query can have at most {SIGNS_MAX} operator symbols", "bad_data")
     try:
         root = parser.parse(text)
     except ValueError as error:
-        raise QueryRefused(f'invalid parameter "query": {error}', "bad_data") from None
+        raise QueryError(f'invalid parameter "query": {error}', "bad_data") from None
     _check(root)
     return root
 
@@ -96,7 +96,7 @@ def _depth(text: str) -> int:
 
 
 def _check(root: Any) -> None:
-    """Raise QueryRefused if the tree is too deep or has an out-of-range time."""
+    """Raise QueryError if the tree is too deep or has an out-of-range time."""
     level = [root]
     for _ in range(LEVELS_MAX):
         for node in level:
@@ -111,11 +111,11 @@ def _check(root: Any) -> None:
                     raise
                 is_far = True
             if is_far:
-                raise QueryRefused("a time or a duration is out of range", "bad_data")
+                raise QueryError("a time or a duration is out of range", "bad_data")
         level = [child for node in level for child in children(node)]
         if not level:
             return
-    raise QueryRefused(f"a query can have at most {LEVELS_MAX} levels of nesting", "bad_data")
+    raise QueryError(f"a query can have at most {LEVELS_MAX} levels of nesting", "bad_data")
 
 
 def _spans(node: Any) -> Iterator[int]:
@@ -140,10 +140,10 @@ def selector_of(node: Any) -> Selector:
     """Return the matchers of a vector selector.
 
     Raises:
-        QueryRefused: The selector uses `or` between matchers.
+        QueryError: The selector uses `or` between matchers.
     """
     if node.matchers.or_matchers:
-        raise QueryRefused("`or` between matchers is not supported", "bad_data")
+        raise QueryError("`or` between matchers is not supported", "bad_data")
     matchers = [
         Matcher(matcher.name, _sign(matcher.op), matcher.value)
         for matcher in node.matchers.matchers
@@ -180,7 +180,9 @@ def children(node: Any) -> list[Any]:
     return []
 
 
-def needs(root: Any, start_ms: int, end_ms: int, lookback_ms: int) -> Iterator[SelectorRange]:
+def selector_ranges(
+    root: Any, start_ms: int, end_ms: int, lookback_ms: int
+) -> Iterator[SelectorRange]:
     """Yield the selectors and time ranges needed to evaluate a query over a range."""
 
     def walk(node: Any, first: int, last: int) -> Iterator[SelectorRange]:

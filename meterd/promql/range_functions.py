@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.vector import Flags, Floats, Times
 
@@ -59,14 +59,14 @@ def windows_of(samples: Samples, until: Times, range_ms: int, step_times: Times)
     """Return the window of samples for each step.
 
     Raises:
-        QueryRefused: The windows hold more than `SAMPLES_MAX` samples in total.
+        QueryError: The windows hold more than `SAMPLES_MAX` samples in total.
     """
     since = until - range_ms
     start = np.searchsorted(samples.times, since, side="left")
     end = np.searchsorted(samples.times, until, side="right")
     if int((end - start).sum()) > SAMPLES_MAX:
         message = "query processing would load too many samples into memory in query execution"
-        raise QueryRefused(message)
+        raise QueryError(message)
     return Windows(samples, start, end, since, until, step_times)
 
 
@@ -152,7 +152,7 @@ def quantile_of(ordered: Floats, share: float) -> float:
     return float(ordered[lower] * (1 - weight) + ordered[upper] * weight)
 
 
-def in_order(values: Floats) -> Floats:
+def sort_nan_first(values: Floats) -> Floats:
     """Sort values with NaN first."""
     return np.concatenate((values[np.isnan(values)], np.sort(values[~np.isnan(values)])))
 
@@ -162,7 +162,7 @@ def _quantile(windows: Windows, share: Floats) -> Result:
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
         part = windows.samples.values[windows.start[step] : windows.end[step]]
-        result[step] = quantile_of(in_order(part), float(share[step]))
+        result[step] = quantile_of(sort_nan_first(part), float(share[step]))
     return result, present
 
 
@@ -288,7 +288,7 @@ def _smoothed(windows: Windows, level_factor: Floats, trend_factor: Floats) -> R
     """Apply double exponential smoothing."""
     for name, factor in (("smoothing", level_factor), ("trend", trend_factor)):
         if not ((factor > 0) & (factor < 1)).all():
-            raise QueryRefused(f"invalid {name} factor. Expected: 0 < factor < 1")
+            raise QueryError(f"invalid {name} factor. Expected: 0 < factor < 1")
     present = windows.end - windows.start >= 2
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
@@ -327,7 +327,7 @@ FUNCTIONS: Mapping[str, Callable[..., Result]] = {
 }
 # These functions loop over windows in Python. The others are a single numpy call, whose duration
 # `SAMPLES_MAX` bounds.
-ONE_BY_ONE = frozenset(
+PER_WINDOW_FUNCTIONS = frozenset(
     {"deriv", "holt_winters", "predict_linear"}
     | {"quantile_over_time", "stddev_over_time", "stdvar_over_time"}
     | {"avg_over_time", "sum_over_time"}  # Only the windows in which terms cancel.
@@ -338,14 +338,14 @@ def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]
     """Apply a range function in slices of steps, so that no slice takes long.
 
     Raises:
-        QueryRefused: A parameter is invalid, or there are too many samples.
+        QueryError: A parameter is invalid, or there are too many samples.
     """
-    if name not in ONE_BY_ONE:
+    if name not in PER_WINDOW_FUNCTIONS:
         yield FUNCTIONS[name](windows, *numbers)
         return
     counts = windows.end - windows.start
     if name == "holt_winters" and int(counts.sum()) > SMOOTHED_MAX:
-        raise QueryRefused(
+        raise QueryError(
             f"this function can process at most {SMOOTHED_MAX} samples: narrow the query"
         )
     slices = np.cumsum(np.where(counts, counts + WINDOW_SAMPLES, 0)) // SLICE_SAMPLES

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from decimal import Decimal
 
-WHOLE_MAX = 1 << 53
+EXACT_INTEGER_MAX = 1 << 53
 
 
 def number_text(value: float) -> str:
@@ -17,7 +17,7 @@ def number_text(value: float) -> str:
         return "NaN"
     if math.isinf(value):
         return "+Inf" if value > 0 else "-Inf"
-    if value.is_integer() and abs(value) < WHOLE_MAX:
+    if value.is_integer() and abs(value) < EXACT_INTEGER_MAX:
         return f"{value:.0f}"
     text = format(Decimal(repr(value)), "f")
     return text.rstrip("0").rstrip(".") if "." in text else text

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 
 Floats: TypeAlias = NDArray[np.float64]
 Flags: TypeAlias = NDArray[np.bool_]
@@ -31,16 +31,16 @@ def key_of(labels: Labels) -> tuple[tuple[str, str], ...]:
     return tuple(sorted(labels.items()))
 
 
-def unnamed(labels: Labels) -> Labels:
+def without_name(labels: Labels) -> Labels:
     """Return the labels without the metric name."""
     return {name: value for name, value in labels.items() if name != NAME}
 
 
-def united(rows: Iterable[Row], problem: str) -> list[Row]:
+def merge_rows(rows: Iterable[Row], problem: str) -> list[Row]:
     """Merge rows that have the same labels.
 
     Raises:
-        QueryRefused: Two such rows have a value at the same step. The message is `problem`.
+        QueryError: Two such rows have a value at the same step. The message is `problem`.
     """
     rows_by_key: dict[tuple[tuple[str, str], ...], Row] = {}
     for row in rows:
@@ -50,7 +50,7 @@ def united(rows: Iterable[Row], problem: str) -> list[Row]:
             rows_by_key[key] = row
             continue
         if (existing.present & row.present).any():
-            raise QueryRefused(problem)
+            raise QueryError(problem)
         values = np.where(row.present, row.values, existing.values)
         rows_by_key[key] = Row(existing.labels, values, existing.present | row.present)
     return list(rows_by_key.values())

@@ -22,16 +22,22 @@ from meterd.alarms.alarms import time_text
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.attribute import integer
 from meterd.alarms.definition import YEAR_S
-from meterd.alarms.fault import error_response, invalid, not_built
+from meterd.alarms.fault import error_response, invalid, not_implemented
 from meterd.alarms.query import Condition
 from meterd.collection.resource_registry import METRICS, RESOURCES
 from meterd.samples import view
-from meterd.samples.messages import NEWEST, SUMMED, Figures, Newest, Summed
+from meterd.samples.messages import (
+    NEWEST,
+    SUMMED,
+    NewestRequest,
+    PointStatistics,
+    StatisticsRequest,
+)
 from meterd.samples.selection import END_US, Selection, limit_of, selection
 from meterd.service import Service
 
 PREFIX = "/metering"
-NOT_BUILT = ("/v2/query", "/v2/events", "/v2/event_types", "/v2/alarms")
+NOT_IMPLEMENTED = ("/v2/query", "/v2/events", "/v2/event_types", "/v2/alarms")
 METERS_MAX = 5000  # Maximum number of meters whose samples one request may read.
 GROUPS = ("project_id", "resource_id", "source", "user_id")
 SAMPLE = re.compile(r"([0-9a-f-]{36})-([0-9]{1,19})")
@@ -86,7 +92,7 @@ class Samples:
     async def post(self, call: ApiRequest) -> None:
         """Reject new samples, because this API is read-only."""
         del call
-        raise not_built("This API is read-only: send measures to the Metric API instead.")
+        raise not_implemented("This API is read-only: send measures to the Metric API instead.")
 
     async def _rows(self, statement: sa.Select[Any]) -> list[Row]:
         async with self._service.database.read() as db:
@@ -96,12 +102,12 @@ class Samples:
         """List the resources that existed in the time range, with links to their meters."""
         selected = selection(call, "limit", "meter_links")
         links = call.query.boolean("meter_links") is not False
-        return await self._resources(call, _then(selected), limit_of(call), links=links)
+        return await self._resources(call, _active_in_range(selected), limit_of(call), links=links)
 
     async def resource(self, call: ApiRequest) -> Row:
         """Return one resource by its ID."""
         name = call.variables["resource_id"]
-        conditions = [*_then(selection(call)), RESOURCES.c.original_resource_id == name]
+        conditions = [*_active_in_range(selection(call)), RESOURCES.c.original_resource_id == name]
         return _first_or_404(
             call, await self._resources(call, conditions, 1, links=True), "Resource", name
         )
@@ -130,7 +136,7 @@ class Samples:
 
     async def meters(self, call: ApiRequest) -> list[Row]:
         """List the meters of each resource, or each meter name once if `unique` is set."""
-        conditions, limit = _then(selection(call, "limit", "unique")), limit_of(call)
+        conditions, limit = _active_in_range(selection(call, "limit", "unique")), limit_of(call)
         if not call.query.flag("unique"):
             meter_rows = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
             return [view.meter(row) for row in meter_rows]
@@ -153,7 +159,9 @@ class Samples:
 
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:
         meters = await self._selected(call, selected)
-        question = Newest(list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit)
+        question = NewestRequest(
+            list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit
+        )
         newest_points = await self._service.measures.calculate(NEWEST, question)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
@@ -182,29 +190,32 @@ class Samples:
         """Return the statistics of one meter, by group and period."""
         selected = selection(call, "groupby", "period", "aggregate.func")
         period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
-        by, chosen = _among(call, "groupby", GROUPS), _among(call, "aggregate.func", view.FUNCTIONS)
+        by, chosen = (
+            _query_values(call, "groupby", GROUPS),
+            _query_values(call, "aggregate.func", view.FUNCTIONS),
+        )
         meters = await self._selected(call, selected)
         keys = {name: tuple(view.owner(row)[field] for field in by) for name, row in meters.items()}
         groups = {key: number for number, key in enumerate(dict.fromkeys(keys.values()))}
         numbers = {name: groups[key] for name, key in keys.items()}
         span_ns = selected.start_us * 1000, selected.stop_us * 1000
-        question = Summed(numbers, *span_ns, period_s * view.SECOND_NS)
+        question = StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
         group_fields = [dict(zip(by, key, strict=True)) or None for key in groups]
         unit = next((row["unit"] for row in meters.values()), None)
         return [
-            view.statistics(Figures(*figures), start_ns, period_s, chosen)
+            view.statistics(PointStatistics(*figures), start_ns, period_s, chosen)
             | {"groupby": group_fields[group], "unit": unit}
             for group, start_ns, figures in await self._service.measures.calculate(SUMMED, question)
         ]
 
 
-def _then(selected: Selection) -> list[Condition]:
+def _active_in_range(selected: Selection) -> list[Condition]:
     """Return the selection's conditions, limited to resources alive in its range."""
     lasted = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= selected.start_us
     return [*selected.conditions, lasted, RESOURCES.c.started_us < selected.stop_us]
 
 
-def _among(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[str]:
+def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[str]:
     """Return the distinct values of a repeatable query parameter.
 
     Raises:
@@ -232,7 +243,7 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """
     return App(
         service.env,
-        RouteTable(Samples(service).routes(), not_built=NOT_BUILT),
+        RouteTable(Samples(service).routes(), not_built=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.metric_policy,
         authenticate=authenticate,

@@ -16,8 +16,8 @@ import numpy as np
 
 from core.errors import Refused
 from meterd.aggregates.offload import run_in_thread
-from meterd.points import NOTHING, Points, Series
-from meterd.samples.messages import Figures, Newest, Summed
+from meterd.points import EMPTY_SERIES, Points, Series
+from meterd.samples.messages import NewestRequest, PointStatistics, StatisticsRequest
 
 POINTS_MAX = 10_000_000  # Maximum number of points in one statistics request.
 ROWS_MAX = 10_000  # Maximum number of statistics rows.
@@ -27,14 +27,14 @@ PERIOD_COST = 100
 
 async def newest(points: Points, request: Any) -> list[tuple[int, str, float]]:
     """Return up to `limit` points as (timestamp, metric ID, value), newest first."""
-    query = msgspec.convert(request, Newest)
+    query = msgspec.convert(request, NewestRequest)
     newest_points: list[tuple[int, str, float]] = []
     last = await points.newest(query.metric_ids)
     for name in sorted(last, key=last.__getitem__, reverse=True):
         start_ns = newest_points[-1][0] if len(newest_points) == query.limit else query.start_ns
         if last[name] < start_ns:
             break
-        series = (await points.read([name], start_ns, query.stop_ns)).get(name, NOTHING)
+        series = (await points.read([name], start_ns, query.stop_ns)).get(name, EMPTY_SERIES)
         times, values = (column[-query.limit :].tolist() for column in series)
         metric_points = [(time, name, value) for time, value in zip(times, values, strict=True)]
         newest_points = heapq.nlargest(query.limit, newest_points + metric_points)
@@ -42,19 +42,19 @@ async def newest(points: Points, request: Any) -> list[tuple[int, str, float]]:
     return newest_points
 
 
-async def statistics(points: Points, request: Any) -> list[tuple[int, int, Figures]]:
+async def statistics(points: Points, request: Any) -> list[tuple[int, int, PointStatistics]]:
     """Return (group number, period start, figures) for each period that has points.
 
     Raises:
         Refused: There are too many points or periods.
     """
-    query = msgspec.convert(request, Summed)
+    query = msgspec.convert(request, StatisticsRequest)
     origin_ns = query.start_ns
     # Without a start time, the periods begin at the first sample.
     if query.period_ns and not origin_ns:
         firsts = [int(series.timestamps[0]) async for _, series in _each(points, query)]
         origin_ns = min(firsts, default=0)
-    totals: dict[tuple[int, int], Figures] = {}
+    totals: dict[tuple[int, int], PointStatistics] = {}
     async for group, series in _each(points, query):
         periods = _periods(series, origin_ns, query.period_ns)
         size = len(series.values) * (PERIOD_COST if query.period_ns else 1)
@@ -71,10 +71,10 @@ def _check(rows: int) -> None:
         raise Refused("TooMany", message)
 
 
-async def _each(points: Points, query: Summed) -> AsyncIterator[tuple[int, Series]]:
+async def _each(points: Points, query: StatisticsRequest) -> AsyncIterator[tuple[int, Series]]:
     count = 0
     for name, group in query.groups.items():
-        series = (await points.read([name], query.start_ns, query.stop_ns)).get(name, NOTHING)
+        series = (await points.read([name], query.start_ns, query.stop_ns)).get(name, EMPTY_SERIES)
         count += len(series.values)
         if count > POINTS_MAX:
             raise Refused(
@@ -85,7 +85,9 @@ async def _each(points: Points, query: Summed) -> AsyncIterator[tuple[int, Serie
         await asyncio.sleep(0)
 
 
-def _periods(series: Series, origin_ns: int, period_ns: int) -> Iterator[tuple[int, Figures]]:
+def _periods(
+    series: Series, origin_ns: int, period_ns: int
+) -> Iterator[tuple[int, PointStatistics]]:
     """Yield the start and figures of each period of one metric.
 
     If `period_ns` is 0, all points form one period.
@@ -103,16 +105,21 @@ def _periods(series: Series, origin_ns: int, period_ns: int) -> Iterator[tuple[i
             period_values.var() * len(period_values),
         )
         total, least, most, squares = map(float, aggregates)
-        figures = Figures(len(period_values), total, least, most, squares, *span)
+        figures = PointStatistics(len(period_values), total, least, most, squares, *span)
         yield origin_ns + int(numbers[low]) * period_ns, figures
 
 
-def _joined(a: Figures, b: Figures) -> Figures:
+def _joined(a: PointStatistics, b: PointStatistics) -> PointStatistics:
     """Combine two sets of figures, adding squares as in Chan, Golub and LeVeque (1979)."""
     count = a.samples + b.samples
     apart = a.total / a.samples - b.total / b.samples
     squares = math.fsum((a.squares, b.squares, apart * apart * a.samples * b.samples / count))
     span = min(a.first_ns, b.first_ns), max(a.last_ns, b.last_ns)
-    return Figures(
-        count, a.total + b.total, min(a.least, b.least), max(a.most, b.most), squares, *span
+    return PointStatistics(
+        count,
+        a.total + b.total,
+        min(a.minimum, b.minimum),
+        max(a.maximum, b.maximum),
+        squares,
+        *span,
     )

@@ -10,7 +10,7 @@ from typing import NamedTuple
 NEWEST, SUMMED = "samples.newest", "samples.statistics"
 
 
-class Newest(NamedTuple):
+class NewestRequest(NamedTuple):
     """A request for the newest points of a set of metrics."""
 
     metric_ids: list[str]
@@ -19,7 +19,7 @@ class Newest(NamedTuple):
     limit: int
 
 
-class Summed(NamedTuple):
+class StatisticsRequest(NamedTuple):
     """A request for statistics.
 
     `groups` maps each metric ID to its group number. `start_ns` and `period_ns` are 0 if the client
@@ -32,7 +32,7 @@ class Summed(NamedTuple):
     period_ns: int
 
 
-class Figures(NamedTuple):
+class PointStatistics(NamedTuple):
     """Summary statistics of a set of points.
 
     `squares` is the sum of the squared deviations from the mean.
@@ -40,8 +40,8 @@ class Figures(NamedTuple):
 
     samples: int
     total: float
-    least: float
-    most: float
+    minimum: float
+    maximum: float
     squares: float
     first_ns: int
     last_ns: int

@@ -14,7 +14,7 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.query import Condition, parse_filters, time_us
-from meterd.collection.resource_registry import METRICS, OURS, RESOURCES
+from meterd.collection.resource_registry import CREATED_BY_SERVICE, METRICS, RESOURCES
 from meterd.metrics import creator
 from meterd.metrics.resources import CURRENT
 
@@ -22,7 +22,7 @@ SOURCE = "openstack"
 METADATA = "metadata."
 END_US = (1 << 63) // 1000 - 1
 LIMIT, LIMIT_MAX = 100, 1000
-OTHER_NAMES = {name: f"{name}_id" for name in ("resource", "project", "user")}
+FIELD_ALIASES = {name: f"{name}_id" for name in ("resource", "project", "user")}
 COLUMNS: dict[str, sa.ColumnElement[str]] = {
     "resource_id": RESOURCES.c.original_resource_id,
     "project_id": RESOURCES.c.project_id,
@@ -55,9 +55,13 @@ def selection(call: ApiRequest, *allowed: str) -> Selection:
         call, call.rule, RESOURCES, RESOURCES.c.project_id == caller_project, within
     )
     same_creator = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
-    conditions, start_us, stop_us = [is_visible, CURRENT, OURS, same_creator], 0, END_US
+    conditions, start_us, stop_us = (
+        [is_visible, CURRENT, CREATED_BY_SERVICE, same_creator],
+        0,
+        END_US,
+    )
     for raw_field, op, value in parse_filters(call.query):
-        field = OTHER_NAMES.get(raw_field, raw_field)
+        field = FIELD_ALIASES.get(raw_field, raw_field)
         if field == "timestamp" and op in {"gt", "ge"}:
             start_us = min(END_US, max(start_us, time_us(field, value) + (op == "gt")))
         elif field == "timestamp" and op in {"lt", "le"}:

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.collection.meters import TRAFFIC, names_of
-from meterd.samples.messages import Figures
+from meterd.samples.messages import PointStatistics
 from meterd.samples.selection import SOURCE
 
 CUMULATIVE = ("disk.device.read.", "disk.device.write.", "network.", "memory.swap.")
-USUAL = ("avg", "count", "max", "min", "sum")
-FUNCTIONS = (*USUAL, "stddev")
+DEFAULT_FUNCTIONS = ("avg", "count", "max", "min", "sum")
+FUNCTIONS = (*DEFAULT_FUNCTIONS, "stddev")
 SECOND_NS = 1_000_000_000
 
 
@@ -69,7 +69,9 @@ def old_sample(sample_body: Row) -> Row:
     return {names.get(name, name): value for name, value in sample_body.items()}
 
 
-def statistics(figures: Figures, start_ns: int, period_s: int, chosen: Sequence[str]) -> Row:
+def statistics(
+    figures: PointStatistics, start_ns: int, period_s: int, chosen: Sequence[str]
+) -> Row:
     """Format the statistics of one period.
 
     If `period_s` is 0, the period runs from the first sample to the last. The functions in `chosen`
@@ -77,12 +79,14 @@ def statistics(figures: Figures, start_ns: int, period_s: int, chosen: Sequence[
     """
     count = figures.samples
     aggregates = {"count": count, "sum": figures.total, "avg": figures.total / count}
-    aggregates |= {"min": figures.least, "max": figures.most}
+    aggregates |= {"min": figures.minimum, "max": figures.maximum}
     aggregates["stddev"] = math.sqrt(figures.squares / count)
     span = figures.first_ns, figures.last_ns
     period = (start_ns, start_ns + period_s * SECOND_NS) if period_s else span
     names = "duration_start", "duration_end", "period_start", "period_end"
     body: Row = {name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)}
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
-    body |= {name: aggregates[name] for name in chosen or USUAL if name in USUAL}
+    body |= {
+        name: aggregates[name] for name in chosen or DEFAULT_FUNCTIONS if name in DEFAULT_FUNCTIONS
+    }
     return body | ({"aggregate": {name: aggregates[name] for name in chosen}} if chosen else {})

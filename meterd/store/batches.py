@@ -33,12 +33,12 @@ log = logging.getLogger("ringstack.meter")
 
 ACCOUNT = ".batches"  # Has one container per host.
 NEW, JOINED = "new/", "joined/"
-LOOK_S = 900.0
+POLL_INTERVAL_S = 900.0
 JOINED_MIN, JOINED_MAX = 240, 1440
 JOINED_BYTES_MAX = 32 << 20
 OVERLAPPING_MAX = 3  # A host resends its last batch, and two processes may join the same batches.
 LISTED_MAX = 1000
-AT_ONCE = 8
+CONCURRENCY = 8
 SECOND_US = 1_000_000
 NAME = re.compile(r"[0-9a-f]{12}-[0-9a-f]{16}-[0-9a-f]{16}")
 
@@ -56,7 +56,7 @@ class Label(NamedTuple):
         return f"{self.number:012x}-{self.taken_us:016x}-{self.digest}"
 
     @classmethod
-    def of(cls, name: str) -> Label:
+    def parse(cls, name: str) -> Label:
         """Parse an object name, raising Corrupt if it is not a batch name."""
         plain = name.rpartition("/")[2]
         if not NAME.fullmatch(plain):
@@ -114,17 +114,17 @@ class RingBatches:
         # listing.
         new = [object_name.removeprefix(NEW) async for object_name in self._names(room, NEW)]
         joined = [object_name async for object_name in self._names(room, JOINED)]
-        before = sum(Label.of(after).taken_us < since_us for after in joined[1:])
+        before = sum(Label.parse(after).taken_us < since_us for after in joined[1:])
         # Compare sets of names, because the last name alone may have been tampered with.
         recent_names = deque[set[str]](maxlen=OVERLAPPING_MAX)
-        async for batch in self._of_joined(room, joined[before:], recent_names):
+        async for batch in self._read_joined(room, joined[before:], recent_names):
             yield batch
         alone = set[str]()
         recent_names.append(alone)
         for batch_name in new:
             if (
                 any(batch_name in names for names in recent_names)
-                or Label.of(batch_name).taken_us < since_us
+                or Label.parse(batch_name).taken_us < since_us
             ):
                 continue
             try:
@@ -132,16 +132,16 @@ class RingBatches:
             except NotFound:
                 later = [name async for name in self._names(room, JOINED) if name not in joined]
                 joined += later
-                async for batch in self._of_joined(room, later, recent_names):
+                async for batch in self._read_joined(room, later, recent_names):
                     yield batch
                 continue
             except Corrupt as error:
                 log.error("a batch of %s is damaged: %s", room, error.message)
                 raw = b""
             alone.add(batch_name)
-            yield Label.of(batch_name), raw
+            yield Label.parse(batch_name), raw
 
-    async def _of_joined(
+    async def _read_joined(
         self, room: str, joined: Sequence[str], recent_names: deque[set[str]]
     ) -> AsyncIterator[tuple[Label, bytes]]:
         """Yield the batches of joined objects, skipping those that were already yielded."""
@@ -153,7 +153,7 @@ class RingBatches:
                 batches = [(name.removeprefix(JOINED), b"")]
             for batch_name, raw in batches:
                 if not any(batch_name in names for names in recent_names):
-                    yield Label.of(batch_name), raw
+                    yield Label.parse(batch_name), raw
             recent_names.append({batch_name for batch_name, _ in batches})
 
     async def _names(self, room: str, prefix: str) -> AsyncIterator[str]:
@@ -175,7 +175,7 @@ class RingBatches:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise Corrupt("BadBatches", f"{name} of {room} cannot be read: {error}") from None
         for batch_name, _ in batches:
-            Label.of(batch_name)
+            Label.parse(batch_name)
         return batches
 
     # -- Maintenance ------------------------------------------------------------------------------
@@ -183,12 +183,12 @@ class RingBatches:
     async def run(self) -> None:
         """Periodically join new batches and delete expired ones, forever."""
         while True:
-            await asyncio.sleep(LOOK_S * (1 + self._env.random()))
+            await asyncio.sleep(POLL_INTERVAL_S * (1 + self._env.random()))
             try:
                 for host in await self.hosts():
                     while await self.join(quote(host, safe="")):
                         pass
-                    await self.forget(quote(host, safe=""))
+                    await self.purge_expired(quote(host, safe=""))
             except RingstackError as error:
                 log.warning(
                     "compaction of signed batches failed and will be retried: %s", error.message
@@ -199,7 +199,7 @@ class RingBatches:
         names = [object_name async for object_name in self._names(room, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
-        bodies = await each(names, partial(self._body, room), at_once=AT_ONCE)
+        bodies = await each(names, partial(self._body, room), at_once=CONCURRENCY)
         batches: list[tuple[str, bytes]] = []
         size = 0
         for name, raw in zip(names, bodies, strict=True):
@@ -216,7 +216,7 @@ class RingBatches:
         await self._remove(room, [NEW + name for name, _ in batches])
         return True
 
-    async def forget(self, room: str) -> None:
+    async def purge_expired(self, room: str) -> None:
         """Delete the joined objects whose batches are all past the retention period."""
         if not self._keep_s:
             return
@@ -225,9 +225,9 @@ class RingBatches:
         old = [
             name
             for name, after in itertools.pairwise(joined)
-            if Label.of(after).taken_us < until_us
+            if Label.parse(after).taken_us < until_us
         ]
         await self._remove(room, old)
 
     async def _remove(self, room: str, names: Sequence[str]) -> None:
-        await each(names, partial(self._objects.remove, room), at_once=AT_ONCE)
+        await each(names, partial(self._objects.remove, room), at_once=CONCURRENCY)

@@ -29,7 +29,7 @@ LEVEL = 4  # Compression level of pcodec. Level 8 takes five times as long and s
 MAGIC = b"RSMB"
 # Magic, metric count and chunk count. A checksum of the whole index follows.
 TRAILER = struct.Struct("<4sII")
-METRIC = np.dtype([("keep_s", "<u8"), ("chunks", "<u4"), ("afresh", "<u4")])
+METRIC = np.dtype([("keep_s", "<u8"), ("chunks", "<u4"), ("is_reset", "<u4")])
 CHUNK = np.dtype(
     [("first", "<i8"), ("last", "<i8"), ("count", "<u4")]
     + [
@@ -62,11 +62,11 @@ class Chunk(NamedTuple):
 class Row(NamedTuple):
     """The index entry of a metric.
 
-    If `afresh` is true, the metric was deleted and its points in older blocks are obsolete.
+    If `is_reset` is true, the metric was deleted and its points in older blocks are obsolete.
     """
 
     keep_s: int
-    afresh: bool
+    is_reset: bool
     chunks: list[Chunk]
 
 
@@ -97,41 +97,45 @@ class BlockWriter:
         self._metrics: list[tuple[int, int, bool]] = []
         self._chunks: list[tuple[int, ...]] = []
         # Metrics written together have identical timestamps, so they share a column.
-        self._known: dict[bytes, tuple[Column, bytes]] = {}
+        self._encoded_columns: dict[bytes, tuple[Column, bytes]] = {}
 
-    def add(self, key: bytes, keep_s: int, series: Series, *, afresh: bool) -> None:
+    def add(self, key: bytes, keep_s: int, series: Series, *, is_reset: bool) -> None:
         """Add a metric, or later points of the most recently added metric.
 
-        An empty series only records the `afresh` flag.
+        An empty series only records the `is_reset` flag.
         """
         if not len(series.timestamps):
-            self._add_row(key, keep_s, afresh=afresh)
+            self._add_row(key, keep_s, is_reset=is_reset)
         for start in range(0, len(series.timestamps), CHUNK_POINTS_MAX):
             end = start + CHUNK_POINTS_MAX
             part = Series(series.timestamps[start:end], series.values[start:end])
-            self._add_chunk(key, keep_s, part, afresh=afresh)
+            self._add_chunk(key, keep_s, part, is_reset=is_reset)
 
-    def _add_row(self, key: bytes, keep_s: int, *, afresh: bool) -> None:
+    def _add_row(self, key: bytes, keep_s: int, *, is_reset: bool) -> None:
         if not self._keys or self._keys[-1] != key:
             if self._size() + KEY_BYTES + METRIC.itemsize > self._bytes_max:
                 self.finish()
             self._keys.append(key)
-            self._metrics.append((keep_s, 0, afresh))
+            self._metrics.append((keep_s, 0, is_reset))
 
-    def _add_chunk(self, key: bytes, keep_s: int, part: Series, *, afresh: bool) -> None:
+    def _add_chunk(self, key: bytes, keep_s: int, part: Series, *, is_reset: bool) -> None:
         raw = part.timestamps.tobytes()
-        times = self._known[raw][1] if raw in self._known else _packed(part.timestamps)
+        times = (
+            self._encoded_columns[raw][1]
+            if raw in self._encoded_columns
+            else _packed(part.timestamps)
+        )
         values = _packed(part.values)
         grown = len(times) + len(values) + KEY_BYTES + METRIC.itemsize + CHUNK.itemsize
         if self._keys and self._size() + grown > self._bytes_max:
             self.finish()
-        self._add_row(key, keep_s, afresh=afresh)
-        if raw not in self._known:
-            self._known[raw] = self._append(times), times
+        self._add_row(key, keep_s, is_reset=is_reset)
+        if raw not in self._encoded_columns:
+            self._encoded_columns[raw] = self._append(times), times
         first, last = int(part.timestamps[0]), int(part.timestamps[-1])
-        columns = *self._known[raw][0], *self._append(values)
+        columns = *self._encoded_columns[raw][0], *self._append(values)
         self._chunks.append((first, last, len(part.timestamps), *columns))
-        self._metrics[-1] = (keep_s, self._metrics[-1][1] + 1, afresh)
+        self._metrics[-1] = (keep_s, self._metrics[-1][1] + 1, is_reset)
 
     def _append(self, column: bytes) -> Column:
         start = len(self._body)
@@ -199,10 +203,12 @@ class Index:
         number = bisect_left(range(self._count), key, key=self._key)
         if number == self._count or self._key(number) != key:
             return None
-        keep_s, count, afresh = self._metrics[number].item()
+        keep_s, count, is_reset = self._metrics[number].item()
         end = int(self._ends[number])
         return Row(
-            keep_s, bool(afresh), [_chunk(*row) for row in self._chunks[end - count : end].tolist()]
+            keep_s,
+            bool(is_reset),
+            [_chunk(*row) for row in self._chunks[end - count : end].tolist()],
         )
 
 

@@ -16,7 +16,7 @@ from core.env import Env
 from core.errors import RingstackError
 from meterd.store.block import BlockWriter
 from meterd.store.head import Head
-from meterd.store.journal import LOG, ROOM, Journal, entry_name
+from meterd.store.journal import CONTAINER, LOG, Journal, entry_name
 from meterd.store.manifest import BlockRef, Manifest, Run
 from meterd.store.merging import Part, add_head, add_part, grouped, merge_from, parts_of
 from meterd.store.reader import Columns, Located, Reader, Reference, decoded
@@ -28,13 +28,13 @@ log = logging.getLogger("ringstack.meter")
 HEAD_POINTS_MAX = 1_000_000  # About 25 MB.
 HEAD_ENTRIES_MAX = 2048  # A starting process reads all entries, which takes a few seconds.
 HEAD_AGE_US = 2 * 3600 * 1_000_000
-LOOK_S = 15.0
-TIDY_S = 600.0
-LOST_US = 3600 * 1_000_000  # A block that is still unreferenced at this age is deleted.
+POLL_INTERVAL_S = 15.0
+CLEANUP_INTERVAL_S = 600.0
+ORPHAN_AGE_US = 3600 * 1_000_000  # A block that is still unreferenced at this age is deleted.
 BLOCKS = "block/"
-METRICS_AT_ONCE = 1000
+METRICS_PER_BATCH = 1000
 LISTED_MAX = 1000
-REMOVED_AT_ONCE = 8
+CONCURRENT_DELETES = 8
 
 
 def is_due(head: Head, now_us: int) -> bool:
@@ -65,7 +65,7 @@ class Compactor:
         self.woken.set()
         while True:
             try:
-                async with asyncio.timeout(LOOK_S * (1 + self._env.random())):
+                async with asyncio.timeout(POLL_INTERVAL_S * (1 + self._env.random())):
                     await self.woken.wait()
             except TimeoutError:
                 pass
@@ -75,12 +75,12 @@ class Compactor:
                 if is_due(self._journal.heads[0], self._env.wall_us()):
                     await self.seal()
                     await self.merge()
-                if loop.time() >= tidied_s + TIDY_S:
+                if loop.time() >= tidied_s + CLEANUP_INTERVAL_S:
                     tidied_s = loop.time()
-                    await self.tidy()
+                    await self.clean_up()
             except RingstackError as error:
                 log.warning("compaction of points failed and will be retried: %s", error.message)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
 
     async def seal(self) -> bool:
         """Seal the log into blocks. Return False if it is empty or another process won."""
@@ -89,8 +89,8 @@ class Compactor:
             return False
         (manifest, tag), head = frozen
         writer, places, keys = BlockWriter(), [], head.metrics()
-        for start in range(0, len(keys), METRICS_AT_ONCE):
-            batch = keys[start : start + METRICS_AT_ONCE]
+        for start in range(0, len(keys), METRICS_PER_BATCH):
+            batch = keys[start : start + METRICS_PER_BATCH]
             adding = partial(add_head, writer, head, batch, oldest=not manifest.runs)
             await self._env.offload(adding)
             places += await self._store(writer)
@@ -121,10 +121,10 @@ class Compactor:
 
     async def _parts(
         self, runs: tuple[Run, ...], *, oldest: bool
-    ) -> AsyncIterator[tuple[list[_Known], Columns]]:
+    ) -> AsyncIterator[tuple[list[_LocatedPart], Columns]]:
         """Yield the contents of the runs, a few metrics at a time."""
         after, now_ns = b"", self._env.wall_us() * 1000
-        while keys := await self._reader.keys_after(runs, after, METRICS_AT_ONCE):
+        while keys := await self._reader.keys_after(runs, after, METRICS_PER_BATCH):
             after = keys[-1]
             located = await self._reader.located(runs, keys)
             all_parts = (
@@ -142,7 +142,7 @@ class Compactor:
         for block in writer.finished:
             made_us = self._env.wall_us()
             name = f"{BLOCKS}{made_us:016x}-{self._env.random_bytes(8).hex()}"
-            await self._objects.add(ROOM, name, block.body, "block")
+            await self._objects.add(CONTAINER, name, block.body, "block")
             places.append(
                 BlockRef(
                     name, len(block.body), block.index_bytes, block.first, block.last, block.points
@@ -151,14 +151,14 @@ class Compactor:
         writer.finished.clear()
         return places
 
-    async def tidy(self) -> None:
+    async def clean_up(self) -> None:
         """Delete objects whose grace period has passed, and blocks orphaned by crashes."""
         await self._journal.current()  # The first call also creates the container.
         listed = [name async for name in self._names(BLOCKS)]
         manifest, tag = await self._journal.current()
         now_us = self._env.wall_us()
-        rested = manifest.with_rested(now_us)
-        useless = _useless(listed, manifest, rested, now_us)
+        rested = manifest.without_expired(now_us)
+        useless = _garbage_blocks(listed, manifest, rested, now_us)
         if useless or rested.retired != manifest.retired:
             if not await self._journal.change(rested, tag):
                 return  # Another process may have added one of these blocks to the manifest.
@@ -169,7 +169,7 @@ class Compactor:
     async def _names(self, prefix: str, end: str = "") -> AsyncIterator[str]:
         """Yield the object names with a prefix, up to and including `end` if it is set."""
         after = ""
-        while names := await self._objects.names(ROOM, prefix, after, LISTED_MAX):
+        while names := await self._objects.names(CONTAINER, prefix, after, LISTED_MAX):
             after = names[-1]
             for name in names:
                 if end and name > end:
@@ -177,16 +177,17 @@ class Compactor:
                 yield name
 
     async def _remove(self, names: Iterable[str]) -> None:
-        await each(names, partial(self._objects.remove, ROOM), at_once=REMOVED_AT_ONCE)
+        await each(names, partial(self._objects.remove, CONTAINER), at_once=CONCURRENT_DELETES)
 
 
-def _useless(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -> list[str]:
+def _garbage_blocks(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -> list[str]:
     """Return the blocks that were replaced long ago or are old and unreferenced."""
     referenced, before = new.names(), old.names()
     return [
         name
         for name in listed
-        if name not in referenced and (name in before or abs(now_us - _created_us(name)) >= LOST_US)
+        if name not in referenced
+        and (name in before or abs(now_us - _created_us(name)) >= ORPHAN_AGE_US)
     ]
 
 
@@ -194,22 +195,24 @@ def _created_us(name: str) -> int:
     return int(name.removeprefix(BLOCKS).partition("-")[0], 16)
 
 
-_Known = tuple[Part, tuple[Reference, ...]]
+_LocatedPart = tuple[Part, tuple[Reference, ...]]
 
 
-def _located_parts(key: bytes, located: Located, now_ns: int, *, oldest: bool) -> Iterator[_Known]:
+def _located_parts(
+    key: bytes, located: Located, now_ns: int, *, oldest: bool
+) -> Iterator[_LocatedPart]:
     """Yield the parts of a metric, each with the references to its chunks."""
     where = located.references
     chunks = [reference.chunk for reference in where]
-    afresh = located.afresh and not oldest
-    for part in parts_of(key, located.keep_s, chunks, now_ns, afresh=afresh):
-        yield part, tuple(reference for reference in where if part.needs(reference.chunk))
+    is_reset = located.is_reset and not oldest
+    for part in parts_of(key, located.keep_s, chunks, now_ns, is_reset=is_reset):
+        yield part, tuple(reference for reference in where if part.overlaps(reference.chunk))
 
 
-def _points(located_part: _Known) -> int:
+def _points(located_part: _LocatedPart) -> int:
     return sum(reference.chunk.points for reference in located_part[1])
 
 
-def _add_parts(writer: BlockWriter, parts: Iterable[_Known], columns: Columns) -> None:
+def _add_parts(writer: BlockWriter, parts: Iterable[_LocatedPart], columns: Columns) -> None:
     for part, references in parts:
         add_part(writer, part, [decoded(reference, columns) for reference in references])

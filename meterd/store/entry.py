@@ -36,7 +36,7 @@ assert sys.byteorder == "little"  # Columns are written in native byte order.
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
-class Arrived(NamedTuple):
+class MetricPoints(NamedTuple):
     """The points of one metric in arrival order, with their retention in seconds."""
 
     key: bytes
@@ -48,13 +48,13 @@ class Arrived(NamedTuple):
 class Entry(NamedTuple):
     """One log entry.
 
-    The `forgotten` metrics lose all points from before this entry. `time_us` is the write time in
+    The `deleted` metrics lose all points from before this entry. `time_us` is the write time in
     microseconds since 1970.
     """
 
     time_us: int
-    forgotten: tuple[bytes, ...]
-    arrived: tuple[Arrived, ...]
+    deleted: tuple[bytes, ...]
+    arrived: tuple[MetricPoints, ...]
 
 
 def key_of(metric_id: str) -> bytes:
@@ -74,20 +74,20 @@ def id_of(key: bytes) -> str:
     return f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
 
 
-def arrived_of(batch: Batch) -> list[Arrived]:
+def metric_points_of(batch: Batch) -> list[MetricPoints]:
     """Convert a batch to arrays, omitting metrics that have no points.
 
     Raises:
         Refused: "BadMetric" for an invalid ID, or "BadPoints" for invalid points.
     """
     return [
-        _arrived(key_of(metric_id), incoming)
+        _metric_points(key_of(metric_id), incoming)
         for metric_id, incoming in batch.items()
         if incoming.timestamps or incoming.values
     ]
 
 
-def _arrived(key: bytes, incoming: Incoming) -> Arrived:
+def _metric_points(key: bytes, incoming: Incoming) -> MetricPoints:
     if len(incoming.timestamps) != len(incoming.values):
         raise Refused("BadPoints", "there must be one value for each timestamp")
     if incoming.keep_s < 0:
@@ -100,7 +100,7 @@ def _arrived(key: bytes, incoming: Incoming) -> Arrived:
         ) from None
     if END_NS in timestamps:
         raise Refused("BadPoints", "a timestamp is out of range")
-    return Arrived(key, min(incoming.keep_s, KEEP_S_MAX), timestamps, values)
+    return MetricPoints(key, min(incoming.keep_s, KEEP_S_MAX), timestamps, values)
 
 
 def encode(entry: Entry, nonce: bytes) -> bytes:
@@ -108,14 +108,14 @@ def encode(entry: Entry, nonce: bytes) -> bytes:
     arrived = entry.arrived
     counts = [len(metric.timestamps) for metric in arrived]
     columns = (
-        *entry.forgotten,
+        *entry.deleted,
         *(metric.key for metric in arrived),
         array("q", [metric.keep_s for metric in arrived]).tobytes(),
         array("q", counts).tobytes(),
         *(metric.timestamps.tobytes() for metric in arrived),
         *(metric.values.tobytes() for metric in arrived),
     )
-    sizes = len(entry.forgotten), len(arrived), sum(counts)
+    sizes = len(entry.deleted), len(arrived), sum(counts)
     header = HEADER.pack(MAGIC, *sizes, entry.time_us, nonce)
     body = header + zlib.compress(b"".join(columns), LEVEL)
     return body + SUM.pack(xxhash.xxh3_64_intdigest(body))
@@ -160,12 +160,12 @@ def _cut(
     counts: Sequence[int],
     timestamps: memoryview,
     values: memoryview,
-) -> Iterator[Arrived]:
+) -> Iterator[MetricPoints]:
     """Split concatenated columns into the points of each metric."""
     at = 0
     for key, keep_s, count in zip(keys, keeps, counts, strict=True):
         end = at + NUMBER_BYTES * count
-        yield Arrived(
+        yield MetricPoints(
             key,
             keep_s,
             array("q", timestamps[at:end].tobytes()),

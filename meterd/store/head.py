@@ -9,18 +9,18 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meterd.points import NOTHING, Series, merged
+from meterd.points import EMPTY_SERIES, Series, merged
 from meterd.store.entry import Entry
 
 
 class Recent(NamedTuple):
     """The unsealed points of one metric.
 
-    If `afresh` is true, the metric was deleted and all earlier points are obsolete.
+    If `is_reset` is true, the metric was deleted and all earlier points are obsolete.
     """
 
     keep_s: int
-    afresh: bool
+    is_reset: bool
     series: Series
 
 
@@ -46,7 +46,7 @@ class Head:
         self.since_us = 0
         self.points = 0
         self._columns: dict[bytes, _Column] = {}
-        self._forgotten: set[bytes] = set()
+        self._deleted: set[bytes] = set()
 
     @property
     def entries(self) -> int:
@@ -57,8 +57,8 @@ class Head:
         """Apply the next log entry."""
         self.last += 1
         self.since_us = self.since_us or entry.time_us
-        for key in entry.forgotten:
-            self._forgotten.add(key)
+        for key in entry.deleted:
+            self._deleted.add(key)
             self._columns.pop(key, None)
         for arrived in entry.arrived:
             column = self._columns.get(arrived.key)
@@ -71,7 +71,7 @@ class Head:
 
     def metrics(self) -> list[bytes]:
         """Return the sorted keys of all metrics that were written or deleted."""
-        return sorted(self._columns.keys() | self._forgotten)
+        return sorted(self._columns.keys() | self._deleted)
 
     def keys_after(self, key: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` keys after `key` of metrics that have points here."""
@@ -79,13 +79,13 @@ class Head:
 
     def recent(self, key: bytes) -> Recent | None:
         """Return the unsealed state of a metric, or None if no entry mentions it."""
-        column, afresh = self._columns.get(key), key in self._forgotten
+        column, is_reset = self._columns.get(key), key in self._deleted
         if column is None:
-            return Recent(0, True, NOTHING) if afresh else None
+            return Recent(0, True, EMPTY_SERIES) if is_reset else None
         series = merged(
-            NOTHING, np.array(column.timestamps, np.int64), np.array(column.values, np.float64)
+            EMPTY_SERIES, np.array(column.timestamps, np.int64), np.array(column.values, np.float64)
         )
-        return Recent(column.keep_s, afresh, series)
+        return Recent(column.keep_s, is_reset, series)
 
 
 def recent_of(heads: Sequence[Head], keys: Iterable[bytes]) -> dict[bytes, Recent]:
@@ -98,11 +98,11 @@ def recent_of(heads: Sequence[Head], keys: Iterable[bytes]) -> dict[bytes, Recen
         combined: Recent | None = None
         for head in heads:
             newer = head.recent(key)
-            if newer is None or combined is None or newer.afresh:
+            if newer is None or combined is None or newer.is_reset:
                 combined = newer or combined
             else:
                 series = merged(combined.series, newer.series.timestamps, newer.series.values)
-                combined = Recent(newer.keep_s, combined.afresh, series)
+                combined = Recent(newer.keep_s, combined.is_reset, series)
         if combined is not None:
             recent_by_key[key] = combined
     return recent_by_key

@@ -22,7 +22,7 @@ from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError, copy_error
 from meterd.store import entry as entries
 from meterd.store import manifest as manifests
-from meterd.store.entry import Arrived, Entry
+from meterd.store.entry import Entry, MetricPoints
 from meterd.store.head import Head, Recent, recent_of
 from meterd.store.manifest import Manifest, Run
 from store.concurrent import each
@@ -30,13 +30,13 @@ from volume.objects import DATA_MARK, Objects, Piece
 
 log = logging.getLogger("ringstack.meter")
 
-ROOM = "points"
+CONTAINER = "points"
 LOG = "log/"
 MANIFEST = "manifest"
 NONCE_BYTES = 8
 ENTRY_POINTS_MAX = 50_000  # Total over the writers that share one entry.
 LISTED_MAX = 32  # About 50 MB if all entries have the maximum size.
-READ_AT_ONCE = 16
+CONCURRENT_READS = 16
 NO_ENTRY = Entry(0, (), ())
 
 
@@ -62,8 +62,8 @@ class Current(NamedTuple):
 class _Change:
     """A pending append to the log."""
 
-    def __init__(self, forgotten: Sequence[bytes], arrived: Sequence[Arrived]) -> None:
-        self.forgotten = forgotten
+    def __init__(self, forgotten: Sequence[bytes], arrived: Sequence[MetricPoints]) -> None:
+        self.deleted = forgotten
         self.arrived = arrived
         self.points = sum(len(metric.timestamps) for metric in arrived)
         self.done = False
@@ -78,11 +78,11 @@ class Journal:
         self._objects = objects
         self._current = Current(Manifest(), "")
         self._heads = [Head(0)]
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._waiting: list[_Change] = []
-        self._asked = 0  # Number of views requested so far.
+        self._reads_requested = 0  # Number of views requested so far.
         # The last view that was requested before the latest catch-up started.
-        self._answered = 0
+        self._reads_completed = 0
 
     @property
     def heads(self) -> Sequence[Head]:
@@ -97,30 +97,30 @@ class Journal:
 
     async def view(self, keys: Collection[bytes]) -> View:
         """Return an up-to-date view of the given metrics, or raise Unavailable."""
-        async with self._informed():
+        async with self._up_to_date():
             return View(self._current.manifest.runs, recent_of(self._heads, keys))
 
     async def keys_after(self, key: bytes, limit: int) -> tuple[View, list[bytes]]:
         """Return a view and the keys of the next metrics that have points in the log."""
-        async with self._informed():
+        async with self._up_to_date():
             news = sorted(
                 {metric_key for head in self._heads for metric_key in head.keys_after(key, limit)}
             )[:limit]
             return View(self._current.manifest.runs, recent_of(self._heads, news)), news
 
     @asynccontextmanager
-    async def _informed(self) -> AsyncIterator[None]:
+    async def _up_to_date(self) -> AsyncIterator[None]:
         """Hold the lock, with every entry loaded that was written before the call.
 
         Callers that wait concurrently share one catch-up.
         """
-        self._asked += 1
-        number = self._asked
-        async with self._turn:
-            if self._answered < number:
-                last_requested = self._asked
+        self._reads_requested += 1
+        number = self._reads_requested
+        async with self._lock:
+            if self._reads_completed < number:
+                last_requested = self._reads_requested
                 await self._catch_up()
-                self._answered = last_requested
+                self._reads_completed = last_requested
             yield
 
     async def _catch_up(self) -> None:
@@ -129,10 +129,10 @@ class Journal:
             await self._refresh()
         while True:
             last = self._last
-            names = await self._objects.names(ROOM, LOG, entry_name(last), LISTED_MAX)
+            names = await self._objects.names(CONTAINER, LOG, entry_name(last), LISTED_MAX)
             if not names:
                 return
-            loaded = await each(names, self._read, at_once=READ_AT_ONCE)
+            loaded = await each(names, self._read, at_once=CONCURRENT_READS)
             await self._refresh()
             for name, entry in zip(names, loaded, strict=True):
                 if entry is not None and name == entry_name(self._last + 1):
@@ -147,7 +147,7 @@ class Journal:
         """
         for _ in range(2):
             try:
-                piece = await self._objects.find(ROOM, name)
+                piece = await self._objects.find(CONTAINER, name)
                 return entries.decode(await self._objects.read(piece, 0, piece.size), name)
             except NotFound:
                 return None
@@ -157,7 +157,7 @@ class Journal:
 
     # -- Writing ----------------------------------------------------------------------------------
 
-    async def append(self, forgotten: Sequence[bytes], arrived: Sequence[Arrived]) -> None:
+    async def append(self, forgotten: Sequence[bytes], arrived: Sequence[MetricPoints]) -> None:
         """Append to the log, sharing one entry with other waiting writers.
 
         After an error, the change may or may not have taken effect.
@@ -169,7 +169,7 @@ class Journal:
         change = _Change(forgotten, arrived)
         self._waiting.append(change)
         try:
-            async with self._turn:
+            async with self._lock:
                 if not change.done and change.error is None:
                     await self._write_waiting(change)
         finally:
@@ -195,7 +195,7 @@ class Journal:
         self._waiting = [change for change in self._waiting if change not in group]
 
     async def _write(self, group: Sequence[_Change]) -> None:
-        forgotten = tuple(key for change in group for key in change.forgotten)
+        forgotten = tuple(key for change in group for key in change.deleted)
         arrived = tuple(metric for change in group for metric in change.arrived)
         entry = Entry(self._env.wall_us(), forgotten, arrived)
         body = entries.encode(entry, self._env.random_bytes(NONCE_BYTES))
@@ -204,7 +204,7 @@ class Journal:
         while True:
             number = self._last + 1
             try:
-                await self._objects.add(ROOM, entry_name(number), body, DATA_MARK)
+                await self._objects.add(CONTAINER, entry_name(number), body, DATA_MARK)
             # Another process or an earlier attempt took this number. Writing the entry twice is
             # harmless.
             except PreconditionFailed:
@@ -223,13 +223,13 @@ class Journal:
 
     async def current(self) -> Current:
         """Fetch and return the current manifest."""
-        async with self._turn:
+        async with self._lock:
             await self._refresh()
             return self._current
 
     async def freeze(self) -> tuple[Current, Head] | None:
         """Freeze and return the next head to seal, or None if the log is empty."""
-        async with self._informed():
+        async with self._up_to_date():
             if len(self._heads) == 1:
                 if not self._heads[0].entries:
                     return None
@@ -242,9 +242,9 @@ class Journal:
         Raises:
             Unavailable: The outcome is unknown.
         """
-        async with self._turn:
+        async with self._lock:
             try:
-                await self._objects.swap(ROOM, MANIFEST, manifests.encode(replacement), tag)
+                await self._objects.swap(CONTAINER, MANIFEST, manifests.encode(replacement), tag)
             except PreconditionFailed:
                 log.info("another process changed the point store manifest")
             await self._refresh()
@@ -260,21 +260,21 @@ class Journal:
                 body = await self._objects.read(piece, 0, piece.size)
             except NotFound:
                 continue  # The manifest was replaced after the lookup.
-            self._take(Current(manifests.decode(body), piece.tag))
+            self._adopt_manifest(Current(manifests.decode(body), piece.tag))
             return
 
     async def _find_manifest(self) -> Piece:
         try:
-            return await self._objects.find(ROOM, MANIFEST)
+            return await self._objects.find(CONTAINER, MANIFEST)
         except NotFound:
-            await self._objects.make(ROOM, None)
+            await self._objects.make(CONTAINER, None)
         try:
-            await self._objects.add(ROOM, MANIFEST, manifests.encode(Manifest()), "state")
+            await self._objects.add(CONTAINER, MANIFEST, manifests.encode(Manifest()), "state")
         except PreconditionFailed:
             log.debug("another process created the manifest first")
-        return await self._objects.find(ROOM, MANIFEST)
+        return await self._objects.find(CONTAINER, MANIFEST)
 
-    def _take(self, current: Current) -> None:
+    def _adopt_manifest(self, current: Current) -> None:
         """Adopt a manifest and drop the heads that its blocks cover.
 
         If another process sealed the log at a different entry, the log is read again from there.
@@ -284,4 +284,4 @@ class Journal:
         self._heads = [head for head in self._heads if head.last > covered]
         if not self._heads or self._heads[0].after < covered:
             self._heads = [Head(covered)]
-            self._answered = 0
+            self._reads_completed = 0

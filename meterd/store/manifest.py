@@ -18,7 +18,7 @@ from core.errors import Corrupt
 VERSION: Final = 1
 SUM_BYTES = 8
 # Grace period for replaced objects, which slow readers may still be using.
-REST_US = 600_000_000
+GRACE_PERIOD_US = 600_000_000
 
 
 class BlockRef(msgspec.Struct, array_like=True, frozen=True):
@@ -38,12 +38,12 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
     A long series continues in the next block.
     """
 
-    places: tuple[BlockRef, ...]
+    blocks: tuple[BlockRef, ...]
 
     @property
     def size(self) -> int:
         """The total size of the blocks in bytes."""
-        return sum(block.size for block in self.places)
+        return sum(block.size for block in self.blocks)
 
 
 class Sealed(msgspec.Struct, array_like=True, frozen=True):
@@ -63,12 +63,12 @@ class Retired(msgspec.Struct, array_like=True, frozen=True):
 class Manifest(msgspec.Struct, array_like=True, frozen=True):
     """The list of live blocks.
 
-    `runs` is ordered oldest first, and newer runs take precedence. `turn` is a counter that makes
-    every version distinct.
+    `runs` is ordered oldest first, and newer runs take precedence. `sequence` is a counter that
+    makes every version distinct.
     """
 
     version: int = VERSION
-    turn: int = 0
+    sequence: int = 0
     runs: tuple[Run, ...] = ()
     sealed: tuple[Sealed, ...] = (Sealed(0, 0),)
     retired: tuple[Retired, ...] = ()
@@ -83,12 +83,12 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
 
         The last covered entry is always kept, so that it marks the end of the log.
         """
-        old = [seal.covered for seal in self.sealed if _rested(seal.time_us, now_us)]
+        old = [seal.covered for seal in self.sealed if _is_past_grace(seal.time_us, now_us)]
         return min(max(old, default=0), self.covered - 1)
 
     def names(self) -> set[str]:
         """Return the names of all referenced blocks, whether live or retired."""
-        live = {block.name for run in self.runs for block in run.places}
+        live = {block.name for run in self.runs for block in run.blocks}
         return live | {retired.name for retired in self.retired}
 
     def with_sealed(self, run: Run, covered: int, now_us: int) -> Manifest:
@@ -96,35 +96,35 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
 
         An empty run is not listed.
         """
-        rested = [seal for seal in self.sealed if _rested(seal.time_us, now_us)]
+        rested = [seal for seal in self.sealed if _is_past_grace(seal.time_us, now_us)]
         recent = [seal for seal in self.sealed if seal not in rested]
         return replace(
             self,
-            turn=self.turn + 1,
-            runs=(*self.runs, run) if run.places else self.runs,
+            turn=self.sequence + 1,
+            runs=(*self.runs, run) if run.blocks else self.runs,
             sealed=(*rested[-1:], *recent, Sealed(covered, now_us)),
         )
 
     def with_merged(self, start: int, run: Run, now_us: int) -> Manifest:
         """Return a manifest in which `run` replaces the runs from `start` onwards."""
-        old = [block.name for old_run in self.runs[start:] for block in old_run.places]
+        old = [block.name for old_run in self.runs[start:] for block in old_run.blocks]
         return replace(
             self,
-            turn=self.turn + 1,
-            runs=(*self.runs[:start], run) if run.places else self.runs[:start],
+            turn=self.sequence + 1,
+            runs=(*self.runs[:start], run) if run.blocks else self.runs[:start],
             retired=(*self.retired, *(Retired(name, now_us) for name in old)),
         )
 
-    def with_rested(self, now_us: int) -> Manifest:
+    def without_expired(self, now_us: int) -> Manifest:
         """Return a manifest without the retired blocks whose grace period has passed."""
         still_retired = tuple(
-            retired for retired in self.retired if not _rested(retired.time_us, now_us)
+            retired for retired in self.retired if not _is_past_grace(retired.time_us, now_us)
         )
-        return replace(self, turn=self.turn + 1, retired=still_retired)
+        return replace(self, turn=self.sequence + 1, retired=still_retired)
 
 
-def _rested(time_us: int, now_us: int) -> bool:
-    return abs(now_us - time_us) >= REST_US
+def _is_past_grace(time_us: int, now_us: int) -> bool:
+    return abs(now_us - time_us) >= GRACE_PERIOD_US
 
 
 def encode(manifest: Manifest) -> bytes:

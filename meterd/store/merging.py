@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 
 import numpy as np
 
-from meterd.points import END_NS, NOTHING, START_NS, Series, between, merged
+from meterd.points import EMPTY_SERIES, END_NS, START_NS, Series, between, merged
 from meterd.store.block import BlockWriter, Chunk
 from meterd.store.head import Head
 
@@ -29,11 +29,11 @@ class Part(NamedTuple):
 
     key: bytes
     keep_s: int
-    afresh: bool
+    is_reset: bool
     start: int
     stop: int
 
-    def needs(self, chunk: Chunk) -> bool:
+    def overlaps(self, chunk: Chunk) -> bool:
         """Return True if the chunk's time range overlaps this part."""
         return chunk.first < self.stop and chunk.last >= self.start
 
@@ -57,27 +57,27 @@ def parts_of(
     chunks: Sequence[Chunk],
     now_ns: int,
     *,
-    afresh: bool,
+    is_reset: bool,
     points: int = PIECE_POINTS,
 ) -> Iterator[Part]:
     """Split a metric into parts in time order, dropping expired points.
 
-    `afresh` means that older blocks still hold deleted points of the metric.
+    `is_reset` means that older blocks still hold deleted points of the metric.
 
     A point dated in the future by a wrong clock does not cause other points to expire.
     """
     if not chunks:
-        if afresh:
-            yield Part(key, keep_s, afresh, START_NS, START_NS)
+        if is_reset:
+            yield Part(key, keep_s, is_reset, START_NS, START_NS)
         return
     newest = min(now_ns, max(chunk.last for chunk in chunks))
     oldest = max(START_NS, newest - keep_s * SECOND_NS)
-    for start, stop in _stretches(chunks, points):
+    for start, stop in _time_ranges(chunks, points):
         if stop > oldest:
-            yield Part(key, keep_s, afresh, max(start, oldest), stop)
+            yield Part(key, keep_s, is_reset, max(start, oldest), stop)
 
 
-def _stretches(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, int]]:
+def _time_ranges(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, int]]:
     """Split all time at chunk starts into ranges of about `points` points at most."""
     start, count = START_NS, 0
     for chunk in sorted(chunks, key=lambda candidate: candidate.first):
@@ -109,19 +109,19 @@ def joined(parts: Sequence[Series]) -> Series:
     """Merge several series into one. For equal timestamps, the last series wins."""
     full = [part for part in parts if len(part.timestamps)]
     if len(full) < 2:
-        return full[0] if full else NOTHING
+        return full[0] if full else EMPTY_SERIES
     timestamps = np.concatenate([part.timestamps for part in full])
     values = np.concatenate([part.values for part in full])
     if all(old.timestamps[-1] < new.timestamps[0] for old, new in pairwise(full)):
         return Series(timestamps, values)
-    return merged(NOTHING, timestamps, values)
+    return merged(EMPTY_SERIES, timestamps, values)
 
 
 def add_part(writer: BlockWriter, part: Part, series: Sequence[Series]) -> None:
     """Add a part to the writer, given the decoded series of its chunks."""
     part_series = between(joined(series), part.start, part.stop)
-    if part.afresh or len(part_series.timestamps):
-        writer.add(part.key, part.keep_s, part_series, afresh=part.afresh)
+    if part.is_reset or len(part_series.timestamps):
+        writer.add(part.key, part.keep_s, part_series, is_reset=part.is_reset)
 
 
 def add_head(writer: BlockWriter, head: Head, keys: Iterable[bytes], *, oldest: bool) -> None:
@@ -132,4 +132,4 @@ def add_head(writer: BlockWriter, head: Head, keys: Iterable[bytes], *, oldest: 
     for key in keys:
         recent = head.recent(key)
         if recent is not None and (len(recent.series.timestamps) or not oldest):
-            writer.add(key, recent.keep_s, recent.series, afresh=recent.afresh and not oldest)
+            writer.add(key, recent.keep_s, recent.series, is_reset=recent.is_reset and not oldest)

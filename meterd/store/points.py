@@ -15,7 +15,7 @@ from meterd.contract import Batch
 from meterd.points import END_NS, START_NS, Series, between
 from meterd.store import ACCOUNT
 from meterd.store.compaction import HEAD_POINTS_MAX, Compactor
-from meterd.store.entry import arrived_of, id_of, key_of
+from meterd.store.entry import id_of, key_of, metric_points_of
 from meterd.store.journal import Journal, View
 from meterd.store.merging import grouped, joined
 from meterd.store.reader import Located, Reader, Reference, decoded
@@ -26,7 +26,7 @@ READ_POINTS_MAX = 5_000_000  # Per read: 80 MB.
 # Limit on points in memory while blocks cannot be written.
 BEHIND_POINTS_MAX = 4 * HEAD_POINTS_MAX
 TRIES = 5
-METRICS_AT_ONCE = 64
+METRICS_PER_BATCH = 64
 LISTED_MAX = 10_000
 
 
@@ -37,7 +37,7 @@ class RingPoints:
         objects = StoreObjects(store, ACCOUNT)
         self._journal = Journal(env, objects)
         self._reader = Reader(objects)
-        self.upkeep = Compactor(env, objects, self._journal, self._reader)
+        self.compactor = Compactor(env, objects, self._journal, self._reader)
 
     @property
     def recent_points(self) -> int:
@@ -52,16 +52,16 @@ class RingPoints:
             Unavailable: The store is unreachable or compaction is behind.
             Full: The store has no free space.
         """
-        arrived = arrived_of(batch)
+        arrived = metric_points_of(batch)
         if not arrived:
             return
         if self.recent_points >= BEHIND_POINTS_MAX:
             raise Unavailable("Behind", "points are arriving faster than they can be stored")
         await self._journal.append((), arrived)
         if self.recent_points >= HEAD_POINTS_MAX:
-            self.upkeep.woken.set()
+            self.compactor.woken.set()
 
-    async def forget(self, metric_ids: Sequence[str]) -> None:
+    async def delete(self, metric_ids: Sequence[str]) -> None:
         if metric_ids:
             await self._journal.append([key_of(metric_id) for metric_id in metric_ids], ())
 
@@ -116,10 +116,10 @@ class RingPoints:
 
     async def _located(self, view: View, keys: Sequence[bytes]) -> dict[bytes, Located]:
         """Locate metrics in the blocks, skipping metrics that were deleted since."""
-        old = [key for key in keys if key not in view.recent or not view.recent[key].afresh]
+        old = [key for key in keys if key not in view.recent or not view.recent[key].is_reset]
         locations: dict[bytes, Located] = {}
-        for start in range(0, len(old), METRICS_AT_ONCE):
-            batch = old[start : start + METRICS_AT_ONCE]
+        for start in range(0, len(old), METRICS_PER_BATCH):
+            batch = old[start : start + METRICS_PER_BATCH]
             locations |= await self._reader.located(view.runs, batch)
             await asyncio.sleep(0)
         return locations

@@ -16,14 +16,14 @@ from core.errors import Corrupt
 from core.limits import MIB
 from meterd.points import Series
 from meterd.store.block import Chunk, Column, Index, Row, series_of
-from meterd.store.journal import ROOM
+from meterd.store.journal import CONTAINER
 from meterd.store.manifest import BlockRef, Run
 from store.concurrent import each
 from volume.objects import Objects, Piece
 
 INDEX_BYTES_MAX = 16 * MIB
-INDEX_OWN_BYTES = 1024  # Memory overhead of an index beyond its raw bytes.
-AT_ONCE = 16
+INDEX_OVERHEAD_BYTES = 1024  # Memory overhead of an index beyond its raw bytes.
+CONCURRENCY = 16
 
 
 class Opened(NamedTuple):
@@ -43,11 +43,11 @@ class Reference(NamedTuple):
 class Located(NamedTuple):
     """The chunks of a metric, oldest run first.
 
-    If `afresh` is true, still older runs hold deleted points of the metric.
+    If `is_reset` is true, still older runs hold deleted points of the metric.
     """
 
     keep_s: int
-    afresh: bool
+    is_reset: bool
     references: tuple[Reference, ...]
 
 
@@ -64,7 +64,7 @@ class Reader:
 
     async def located(self, runs: Sequence[Run], keys: Iterable[bytes]) -> dict[bytes, Located]:
         """Return the location of each given metric that appears in any block."""
-        candidates = {key: [_places_of(run, key) for run in runs] for key in keys}
+        candidates = {key: [_blocks_for(run, key) for run in runs] for key in keys}
         blocks = {
             block_ref.name: block_ref
             for runs in candidates.values()
@@ -91,7 +91,7 @@ class Reader:
 
     async def _keys_of(self, run: Run, key: bytes, limit: int) -> list[bytes]:
         keys: list[bytes] = []
-        for block_ref in run.places[bisect_right(run.places, key, key=_last) :]:
+        for block_ref in run.blocks[bisect_right(run.blocks, key, key=_last) :]:
             (opened,) = (await self._open_all([block_ref])).values()
             after = max(key, keys[-1]) if keys else key
             keys += opened.contents.keys_after(after, limit - len(keys))
@@ -105,7 +105,7 @@ class Reader:
         return dict(
             zip(
                 [block_ref.name for block_ref in block_refs],
-                await each(block_refs, self._open, at_once=AT_ONCE),
+                await each(block_refs, self._open, at_once=CONCURRENCY),
                 strict=True,
             )
         )
@@ -115,7 +115,7 @@ class Reader:
         if cached is not None:
             self._opened.move_to_end(block_ref.name)
             return cached
-        piece = await self._objects.find(ROOM, block_ref.name)
+        piece = await self._objects.find(CONTAINER, block_ref.name)
         if piece.size != block_ref.size:
             raise Corrupt(
                 "BadBlock", f"{block_ref.name} has {piece.size} bytes, not {block_ref.size}"
@@ -123,16 +123,16 @@ class Reader:
         start = block_ref.size - block_ref.index_bytes
         raw = await self._objects.read(piece, start, block_ref.index_bytes)
         opened = Opened(piece, Index(raw, block_ref.name))
-        self._keep(block_ref.name, opened)
+        self._cache_index(block_ref.name, opened)
         return opened
 
-    def _keep(self, name: str, opened: Opened) -> None:
+    def _cache_index(self, name: str, opened: Opened) -> None:
         if name not in self._opened:
             self._opened[name] = opened
-            self._bytes += opened.contents.size + INDEX_OWN_BYTES
+            self._bytes += opened.contents.size + INDEX_OVERHEAD_BYTES
         while self._bytes > INDEX_BYTES_MAX:
             _, old = self._opened.popitem(last=False)
-            self._bytes -= old.contents.size + INDEX_OWN_BYTES
+            self._bytes -= old.contents.size + INDEX_OVERHEAD_BYTES
 
     async def columns(self, references: Iterable[Reference]) -> Columns:
         """Read the encoded columns of the chunks, fetching shared columns only once."""
@@ -149,7 +149,7 @@ class Reader:
                 key: bytes(data) for key, data in zip(far, read, strict=True) if data is not None
             }
         rest = [key for key in ranges if key not in loaded]
-        others = await each(rest, partial(self._read, ranges), at_once=AT_ONCE)
+        others = await each(rest, partial(self._read, ranges), at_once=CONCURRENCY)
         return loaded | dict(zip(rest, others, strict=True))
 
     async def _read(
@@ -174,28 +174,28 @@ def _last(block_ref: BlockRef) -> bytes:
     return block_ref.last
 
 
-def _places_of(run: Run, key: bytes) -> tuple[BlockRef, ...]:
+def _blocks_for(run: Run, key: bytes) -> tuple[BlockRef, ...]:
     """Return the blocks of a run whose key range includes `key`."""
-    start = bisect_left(run.places, key, key=_last)
-    end = bisect_right(run.places, key, key=_first)
-    return run.places[start:end]
+    start = bisect_left(run.blocks, key, key=_last)
+    end = bisect_right(run.blocks, key, key=_first)
+    return run.blocks[start:end]
 
 
 def _locate(
     key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, Opened]
 ) -> Located | None:
-    """Collect a metric's chunks from the newest run back to one marked `afresh`."""
-    keep_s, afresh = None, False
+    """Collect a metric's chunks from the newest run back to one marked `is_reset`."""
+    keep_s, is_reset = None, False
     references: list[Reference] = []
     for places in reversed(runs):
         rows = list(_rows(key, places, opened))
         references[:0] = [Reference(piece, chunk) for piece, row in rows for chunk in row.chunks]
         if rows and keep_s is None:
             keep_s = rows[0][1].keep_s
-        if any(row.afresh for _, row in rows):
-            afresh = True
+        if any(row.is_reset for _, row in rows):
+            is_reset = True
             break
-    return None if keep_s is None else Located(keep_s, afresh, tuple(references))
+    return None if keep_s is None else Located(keep_s, is_reset, tuple(references))
 
 
 def _rows(

@@ -34,7 +34,7 @@ def volumes(site: MeterSite, caller: str, path: str, body: Any, method: str = "P
 
 def look(site: MeterSite) -> None:
     site.env.advance(600)
-    site.run(Pollsters(site.meterd).look())
+    site.run(Pollsters(site.meterd).poll())
 
 
 def visible_data(site: MeterSite, caller: str) -> dict[str, set[Any]]:

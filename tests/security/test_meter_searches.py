@@ -64,7 +64,7 @@ def test_project_waits_only_for_its_own_searches(site: MeterSite) -> None:
         ASKER.set("greedy")
         async with searches.read(site.database):
             await asyncio.create_task(search("modest"))
-            searches.most_s = 0
+            searches.timeout_s = 0
             with pytest.raises(Unavailable, match="timed out"):
                 await asyncio.create_task(search("greedy"))
 

@@ -17,7 +17,7 @@ from computed.agent.meters import LinkedMeterApi, Meters
 from computed.agent.outbox import Outbox
 from core.auth.policy import Policy
 from core.sql import rows
-from meterd.accounting.record import Record
+from meterd.accounting.record import UsageRecorder
 from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
@@ -71,7 +71,7 @@ class MeterSite(OrchestrationHarness):
         self.choose()
         self.run(metrics.prepare(self.meterd))
         events.subscribe(self.meterd)
-        self.record = Record(self.meterd)
+        self.record = UsageRecorder(self.meterd)
         self.record.subscribe()
         for make in (metrics.create_app, alarms.create_app, prometheus.make_app, samples.make_app):
             app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
@@ -140,7 +140,7 @@ class MeterSite(OrchestrationHarness):
         self.env.advance(61)
         for name in self.agents:  # Simulate the reports that hosts sent meanwhile.
             self.report(name)
-        while self.run(Evaluator(self.meterd).look()):
+        while self.run(Evaluator(self.meterd).evaluate_due()):
             pass
         self.run(self.notices.run_until_idle())
 

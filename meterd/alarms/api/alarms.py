@@ -13,7 +13,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms import action, alarms
-from meterd.alarms.api.view import asker, check_rights, limited, redact_secrets
+from meterd.alarms.api.view import caller_actor, check_rights, redact_secrets, restricted_project
 from meterd.alarms.definition import STATES, alarm
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.page import page
@@ -21,7 +21,7 @@ from meterd.alarms.query import (
     ALARM_FIELDS,
     CHANGE_FIELDS,
     COMPARISONS,
-    OTHER_NAMES,
+    FIELD_ALIASES,
     Condition,
     QueryFilter,
     parse_filters,
@@ -65,9 +65,9 @@ class Alarms:
             Route("GET", f"{ONE}/history", "telemetry:alarm_history", self.history),
         ]
 
-    async def _one(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
         """Return the alarm in the path; raise Fault 404 if missing or another project's."""
-        name, project_scope = call.variables["alarm_id"], limited(call)
+        name, project_scope = call.variables["alarm_id"], restricted_project(call)
         row = await rows.by_id(db, alarms.TABLE, name)
         if row is None or project_scope not in {None, row["project_id"]}:
             call.absence_is_open = True
@@ -113,29 +113,29 @@ class Alarms:
         if is_all:
             call.allow("telemetry:get_alarms:all_projects", {"project_id": caller_project})
             return conditions, None if project_id == caller_project else project_id
-        if project_id != caller_project and limited(call) is not None:
+        if project_id != caller_project and restricted_project(call) is not None:
             raise not_authorized("project", project_id)
         return conditions, project_id
 
-    async def _defined(self, call: ApiRequest) -> Row:
+    async def _parse_definition(self, call: ApiRequest) -> Row:
         """Parse the alarm in the body and validate its action URLs, or raise Fault."""
         check_rights(call)
         definition, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
         for urls in definition["actions"].values():
             for url in urls:
-                is_admin = limited(call) is None
+                is_admin = restricted_project(call) is None
                 action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
         return definition
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an alarm."""
-        actor = asker(call)
+        actor = caller_actor(call)
         call.allow(of={"project_id": actor.project_id})
-        definition = await self._defined(call)
+        definition = await self._parse_definition(call)
         for aspect in ("user", "project"):
             name, caller = f"{aspect}_id", getattr(actor, f"{aspect}_id")
             definition[name] = definition[name] or caller
-            if definition[name] != caller and limited(call) is not None:
+            if definition[name] != caller and restricted_project(call) is not None:
                 raise not_authorized(aspect, definition[name])
             if not definition[name]:  # The token has domain or system scope.
                 raise bad_request(f"{name} must be set")
@@ -148,23 +148,23 @@ class Alarms:
     async def show(self, call: ApiRequest) -> Row:
         """Return one alarm."""
         async with self._database.read() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
         body: Row = redact_secrets(call, row["project_id"], alarms.render_alarm(row))
         return body
 
     async def replace(self, call: ApiRequest) -> Row:
         """Replace an alarm's definition. A non-administrator caller becomes its owner."""
         async with self._database.read() as db:
-            row = await self._one(db, call)
-        definition, actor = await self._defined(call), asker(call)
+            row = await self._load_addressed(db, call)
+        definition, actor = await self._parse_definition(call), caller_actor(call)
         for name in ("project_id", "user_id"):
-            if limited(call) is None:
+            if restricted_project(call) is None:
                 definition[name] = definition[name] or row[name]
             else:
                 definition[name] = getattr(actor, name)
         await check_rule(self._service, definition)
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             if definition["project_id"] != row["project_id"]:
                 await alarms.check_quota(db, definition)
             return alarms.render_alarm(
@@ -174,13 +174,13 @@ class Alarms:
     async def delete(self, call: ApiRequest) -> None:
         """Delete an alarm with its history and pending notifications."""
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             await alarms.remove(db, row["id"])
 
     async def state(self, call: ApiRequest) -> str:
         """Return an alarm's state."""
         async with self._database.read() as db:
-            return str((await self._one(db, call))["state"])
+            return str((await self._load_addressed(db, call))["state"])
 
     async def set_state(self, call: ApiRequest) -> str:
         """Set an alarm's state from a JSON string in the body."""
@@ -189,17 +189,17 @@ class Alarms:
         except ValueError:
             raise bad_request("state invalid") from None
         async with self._database.write() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             if not isinstance(state, str) or state not in STATES:
                 raise bad_request("state invalid")
-            await alarms.set_state(db, self._service, row, state, asker(call))
+            await alarms.set_state(db, self._service, row, state, caller_actor(call))
         return state
 
     async def history(self, call: ApiRequest) -> list[Row]:
         """List an alarm's history, newest first by default."""
         order = sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
-            row = await self._one(db, call)
+            row = await self._load_addressed(db, call)
             conditions = [
                 alarms.CHANGES.c.alarm_id == row["id"],
                 *_changes(parse_filters(call.query)),
@@ -224,7 +224,7 @@ def _changes(filters: list[QueryFilter]) -> list[Condition]:
     """Return SQL conditions for history filters: ranges for time, equality otherwise."""
     conditions = list[Condition]()
     for name, op, value in filters:
-        field = OTHER_NAMES.get(name, name)
+        field = FIELD_ALIASES.get(name, name)
         if field not in CHANGE_FILTERS:
             valid_keys = ", ".join(sorted(CHANGE_FILTERS))
             raise bad_request(

@@ -6,7 +6,7 @@ from typing import Any
 
 from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
-from meterd.alarms.fault import not_built
+from meterd.alarms.fault import not_implemented
 
 CAPABILITIES = {
     "api": {
@@ -50,4 +50,4 @@ class Discovery:
     async def metrics(self, call: ApiRequest) -> None:
         """Return 501. Aodh also serves this endpoint only if the operator enables it."""
         del call
-        raise not_built("Evaluation metrics are not supported.")
+        raise not_implemented("Evaluation metrics are not supported.")

@@ -12,14 +12,14 @@ from core.api.route import Route
 from core.api.schema import any_object
 from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.api.view import limited, redact_secrets
+from meterd.alarms.api.view import redact_secrets, restricted_project
 from meterd.alarms.attribute import Attribute, integer, parse_attributes, text
 from meterd.alarms.page import ROWS_MAX, page
-from meterd.alarms.query import ALARM_MORE, CHANGE_FIELDS, Field, filtered, order, read_json
+from meterd.alarms.query import ALARM_QUERY_FIELDS, CHANGE_FIELDS, Field, filtered, order, read_json
 from meterd.service import Service
 
 TOP = "/v2/query/alarms"
-GIVEN = {
+REQUEST_BODY = {
     "filter": Attribute(text(65_536), None),
     "orderby": Attribute(text(4096), None),
     "limit": Attribute(integer(1, ROWS_MAX), None),
@@ -41,11 +41,11 @@ class Queries:
             ),
         ]
 
-    async def _found(
+    async def _matching_rows(
         self, call: ApiRequest, table: sa.Table, fields: Mapping[str, Field], project_column: str
     ) -> list[Row]:
         call.allow(of={"project_id": call.identity.project_id})
-        params, project_id = parse_attributes(GIVEN, call.body), limited(call)
+        params, project_id = parse_attributes(REQUEST_BODY, call.body), restricted_project(call)
         conditions = [] if project_id is None else [table.c[project_column] == project_id]
         if params["filter"]:
             tree = read_json("Filter", params["filter"])
@@ -56,14 +56,14 @@ class Queries:
 
     async def alarms(self, call: ApiRequest) -> list[Any]:
         """List the alarms that match the query."""
-        alarm_rows = await self._found(call, alarms.TABLE, ALARM_MORE, "project_id")
+        alarm_rows = await self._matching_rows(call, alarms.TABLE, ALARM_QUERY_FIELDS, "project_id")
         return [
             redact_secrets(call, row["project_id"], alarms.render_alarm(row)) for row in alarm_rows
         ]
 
     async def history(self, call: ApiRequest) -> list[Any]:
         """List the history entries that match the query."""
-        change_rows = await self._found(call, alarms.CHANGES, CHANGE_FIELDS, "on_behalf_of")
+        change_rows = await self._matching_rows(call, alarms.CHANGES, CHANGE_FIELDS, "on_behalf_of")
         return [
             redact_secrets(call, row["on_behalf_of"], alarms.render_change(row))
             for row in change_rows

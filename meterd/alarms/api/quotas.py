@@ -17,7 +17,7 @@ LIMIT = {
     "resource": Attribute(choice("alarms")),
     "limit": Attribute(integer(-1, INTEGER_MAX)),
 }
-GIVEN = {
+REQUEST_BODY = {
     "project_id": Attribute(text(64, 1)),
     "quotas": Attribute(list_of(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
 }
@@ -47,7 +47,7 @@ class Quotas:
     async def replace(self, call: ApiRequest) -> Row:
         """Set a project's quota."""
         call.allow()
-        params = parse_attributes(GIVEN, call.body)
+        params = parse_attributes(REQUEST_BODY, call.body)
         if len(params["quotas"]) != 1:
             raise bad_request("quotas must contain exactly one item, for the alarms resource")
         project_id, most = params["project_id"], params["quotas"][0]["limit"]

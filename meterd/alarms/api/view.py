@@ -19,7 +19,7 @@ SECRET = re.compile(r"rsw1\.[\w=-]+")
 ALL = "segregation"
 
 
-def asker(call: ApiRequest) -> Actor:
+def caller_actor(call: ApiRequest) -> Actor:
     """Return the caller's project and user."""
     return Actor(call.identity.project_id, call.identity.user_id)
 
@@ -35,7 +35,7 @@ def check_rights(call: ApiRequest) -> None:
         )
 
 
-def limited(call: ApiRequest) -> str | None:
+def restricted_project(call: ApiRequest) -> str | None:
     """Return the project that the caller is limited to, or None for an administrator."""
     return None if call.is_allowed(ALL) else call.identity.project_id
 

@@ -17,7 +17,7 @@ from meterd.aggregates import operations as worked_out
 from meterd.aggregates.buckets import METHODS, aggregated
 from meterd.aggregates.grid import grid_of, overlapping
 from meterd.aggregates.operations import Grid, Unaggregable, evaluate
-from meterd.aggregates.reading import VALUES_MAX, ReadRequest, Window, in_steps
+from meterd.aggregates.reading import VALUES_MAX, ReadRequest, Window, aggregate_metrics
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy, operations
 from meterd.points import MemoryPoints, Series
@@ -70,7 +70,9 @@ def test_reading_in_chunks_gives_the_same_result(method: str) -> None:
     points = MemoryPoints()
     stamps = [time * SECOND for time in times]
     asyncio.run(points.write({"m": Incoming(stamps, values, 1 << 40)}))
-    (chunked,) = asyncio.run(in_steps(points, [ReadRequest("m", method, None)], HOUR, Window()))
+    (chunked,) = asyncio.run(
+        aggregate_metrics(points, [ReadRequest("m", method, None)], HOUR, Window())
+    )
     expected = aggregated(series(*zip(stamps, values, strict=True)), HOUR, method)
     assert chunked.timestamps.tolist() == expected.timestamps.tolist()
     assert chunked.values.tolist() == expected.values.tolist()
@@ -80,7 +82,9 @@ def test_only_the_timespan_before_the_newest_point_is_returned() -> None:
     points = MemoryPoints()
     stamps = [hour * HOUR for hour in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
-    (buckets,) = asyncio.run(in_steps(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window()))
+    (buckets,) = asyncio.run(
+        aggregate_metrics(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window())
+    )
     assert [time // HOUR for time in buckets.timestamps.tolist()] == [7, 8, 9]
 
 
@@ -89,7 +93,9 @@ def test_window_starts_on_a_step_and_excludes_its_end() -> None:
     stamps = [HOUR // 2 * half for half in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
     window = Window(HOUR + 5, 3 * HOUR)
-    (buckets,) = asyncio.run(in_steps(points, [ReadRequest("m", "count", None)], HOUR, window))
+    (buckets,) = asyncio.run(
+        aggregate_metrics(points, [ReadRequest("m", "count", None)], HOUR, window)
+    )
     assert [time // HOUR for time in buckets.timestamps.tolist()] == [1, 2]
     assert buckets.values.tolist() == [2.0, 2.0]
 
@@ -99,7 +105,7 @@ def test_too_many_values_are_rejected_before_allocation() -> None:
     stamps = list(range(0, count * SECOND, SECOND))
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * count, 1 << 40)}))
     with pytest.raises(Refused, match="shorter time"):
-        asyncio.run(in_steps(points, [ReadRequest("m", "mean", None)], SECOND, Window()))
+        asyncio.run(aggregate_metrics(points, [ReadRequest("m", "mean", None)], SECOND, Window()))
 
 
 def test_metrics_must_have_the_requested_overlap() -> None:

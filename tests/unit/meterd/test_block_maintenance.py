@@ -45,8 +45,8 @@ class Site:
         await self.points.write({metric: Incoming(times, values, keep_s)})
 
     async def seal(self) -> None:
-        await self.points.upkeep.seal()
-        await self.points.upkeep.merge()
+        await self.points.compactor.seal()
+        await self.points.compactor.merge()
 
     async def manifest(self) -> Manifest:
         return (await self.points._journal.current()).manifest
@@ -76,7 +76,7 @@ def test_reader_sees_points_sealed_and_trimmed_from_the_log() -> None:
         await site.write(A, range(1, 2))
         await site.seal()
         site.env.advance(7200)
-        await site.points.upkeep.tidy()
+        await site.points.compactor.clean_up()
         assert len((await reader.read([A]))[A].timestamps) == 2
 
     run(work)
@@ -86,12 +86,12 @@ def test_deleted_metric_stays_deleted_while_old_blocks_have_it() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(5000))
         await site.seal()
-        await site.points.forget([A])
+        await site.points.delete([A])
         await site.write(B, range(10))
         await site.seal()
         await site.write(B, range(10, 20))
         await site.seal()
-        assert [len(run.places) for run in (await site.manifest()).runs] == [1, 1]
+        assert [len(run.blocks) for run in (await site.manifest()).runs] == [1, 1]
         assert await site.seconds(A) == []
         assert await site.points.metric_ids() == [B]
 
@@ -144,7 +144,7 @@ def test_replaced_objects_are_deleted_after_a_grace_period() -> None:
             await site.seal()
         for seconds, blocks, entries in ((1, 3, 2), (7200, 1, 1)):
             site.env.advance(seconds)
-            await site.points.upkeep.tidy()
+            await site.points.compactor.clean_up()
             assert len(await site.names("block/")) == blocks
             assert len(await site.names("log/")) == entries
 
@@ -163,7 +163,7 @@ def test_idle_process_finds_blocks_merged_by_another() -> None:
             await sleeper.read([B])
         await site.seal()
         site.env.advance(7200)
-        await site.points.upkeep.tidy()
+        await site.points.compactor.clean_up()
         assert len(await site.names("block/")) == 1
         assert len((await sleepers[0].read([A]))[A].timestamps) == 80_000
         assert (await sleepers[1].newest([A]))[A] == 79_999 * SECOND_NS
@@ -176,10 +176,10 @@ def test_concurrent_seals_do_not_duplicate_points() -> None:
     async def work(site: Site) -> None:
         await site.write(A, range(10))
         other = site.open()
-        done = await asyncio.gather(site.points.upkeep.seal(), other.upkeep.seal())
+        done = await asyncio.gather(site.points.compactor.seal(), other.compactor.seal())
         assert sorted(done) == [False, True]
         assert (
-            sum(block.points for run in (await site.manifest()).runs for block in run.places) == 10
+            sum(block.points for run in (await site.manifest()).runs for block in run.blocks) == 10
         )
         for points in (site.points, other):
             assert len((await points.read([A]))[A].timestamps) == 10
@@ -196,7 +196,7 @@ def test_blocks_are_size_limited_and_deterministic() -> None:
     def written() -> list[bytes]:
         writer = BlockWriter(bytes_max=500_000)
         for number in range(4):
-            writer.add(bytes([number]) * 16, 9, series_of(50_000), afresh=False)
+            writer.add(bytes([number]) * 16, 9, series_of(50_000), is_reset=False)
         writer.finish()
         assert sum(block.points for block in writer.finished) == 200_000
         return [block.body for block in writer.finished]
@@ -210,16 +210,16 @@ def test_blocks_are_size_limited_and_deterministic() -> None:
 def test_long_series_is_merged_in_contiguous_parts() -> None:
     writer = BlockWriter()
     for first in (0, 100_000, 50_000):
-        writer.add(bytes(16), 10**6, series_of(60_000, first), afresh=False)
+        writer.add(bytes(16), 10**6, series_of(60_000, first), is_reset=False)
     writer.finish()
     (block,) = writer.finished
     row = Index(block.body[-block.index_bytes :], "block").find(bytes(16))
     assert row is not None
-    parts = list(parts_of(bytes(16), 10**6, row.chunks, END_NS, afresh=False, points=40_000))
+    parts = list(parts_of(bytes(16), 10**6, row.chunks, END_NS, is_reset=False, points=40_000))
     assert len(parts) > 3
     assert all(old.stop == new.start for old, new in itertools.pairwise(parts))
     for part in parts:
-        assert sum(chunk.points for chunk in row.chunks if part.needs(chunk)) < 80_000
+        assert sum(chunk.points for chunk in row.chunks if part.overlaps(chunk)) < 80_000
 
 
 def test_each_run_stays_much_larger_than_all_newer_runs() -> None:

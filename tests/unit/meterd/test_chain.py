@@ -40,7 +40,7 @@ def findings(batches: Kept) -> list[tuple[int, str]]:
     """Return the batch number and the first word of each verification finding."""
     chain = Chain("h")
     problems = [problem for label, raw in batches for problem in chain.add(*label, raw)]
-    return [(finding.number, finding.what.split()[0].strip(":")) for finding in problems]
+    return [(finding.number, finding.problem.split()[0].strip(":")) for finding in problems]
 
 
 def test_intact_chain_has_no_findings() -> None:
@@ -87,7 +87,7 @@ def test_missing_tail_is_detected_from_the_nodes_last_number() -> None:
     for label, raw in signed(3):
         assert list(chain.add(*label, raw)) == []
     assert list(chain.end(102)) == []
-    assert [finding.what for finding in chain.end(104)] == ["lost: 2 after it"]
+    assert [finding.problem for finding in chain.end(104)] == ["lost: 2 after it"]
 
 
 def test_batches_stay_in_order_when_joined() -> None:
@@ -122,7 +122,7 @@ def test_expired_batches_are_deleted() -> None:
             await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
             if label.number % JOINED_MIN == expected[-1][0].number % JOINED_MIN:
                 await batches.join("h")
-        await batches.forget("h")
+        await batches.purge_expired("h")
         assert [stored async for stored in batches.read("h")] == expected[JOINED_MIN:]
 
     asyncio.run(run())

@@ -169,7 +169,7 @@ def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> 
     site.env.advance(1)
     site.call("DELETE", f"/servers/{server}")
     site.run_until_idle()
-    site.run(Pollsters(site.meterd).look())
+    site.run(Pollsters(site.meterd).poll())
     ended = resource(site, "instance", server)["ended_at"]
     assert ended is not None
     site.run(meters.send())
@@ -187,10 +187,10 @@ def test_long_deleted_resources_are_purged_with_their_points(tmp_path: Path) -> 
         site.call("DELETE", f"/servers/{server}")
         site.run_until_idle()
         levels = Pollsters(site.meterd)
-        site.run(levels.look())
+        site.run(levels.poll())
         assert len(site.run(site.points.metric_ids())) > 10
         site.env.advance(400 * 86_400)
-        site.run(levels.look())
+        site.run(levels.poll())
         # Only the image size metric remains.
         assert len(site.run(site.points.metric_ids())) == 1
 
@@ -206,7 +206,7 @@ def test_points_of_deleted_metrics_are_purged_after_a_daemon_outage(
         measures = [{"timestamp": "now", "value": 1}]
         assert site.metric("POST", f"/v1/metric/{metric_id}/measures", measures).status == 202
         with monkeypatch.context() as patch:
-            patch.setattr(site.meterd.measures, "forget", away)
+            patch.setattr(site.meterd.measures, "delete", away)
             assert site.metric("DELETE", f"/v1/metric/{metric_id}").status == 204
         assert metric_id in site.run(site.points.metric_ids())
         site.run(Pollsters(site.meterd).run_due_tasks())
@@ -248,14 +248,14 @@ def test_pollsters_retry_after_a_daemon_outage(
             await keep(batch)
 
         async def work() -> None:
-            task = asyncio.create_task(Pollsters(site.meterd).run_for_ever())
+            task = asyncio.create_task(Pollsters(site.meterd).run_forever())
             async with asyncio.timeout(10):
                 while not await site.points.metric_ids():
                     await asyncio.sleep(0.01)
             task.cancel()
 
         monkeypatch.setattr(site.meterd.measures, "write", write)
-        monkeypatch.setattr("meterd.collection.pollsters.LOOK_EVERY_S", 0)
+        monkeypatch.setattr("meterd.collection.pollsters.POLL_INTERVAL_S", 0)
         site.run(work())
 
 
@@ -265,12 +265,12 @@ def test_pollsters_read_levels_from_the_database(site: MeterSite) -> None:
     assert created.status == 202, created
     site.run_until_idle()
     levels = Pollsters(site.meterd)
-    site.run(levels.look())
+    site.run(levels.poll())
     name = created.body["volume"]["id"]
     path = f"/v1/resource/volume/{name}/metric/volume.size/measures?granularity=300"
     assert [value for _, _, value in site.metric("GET", path).body] == [3]
     before = site.steps.count
-    site.run(levels.look())
+    site.run(levels.poll())
     assert site.steps.count == before
 
 

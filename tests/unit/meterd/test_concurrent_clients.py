@@ -72,7 +72,7 @@ async def use(random: Random, processes: list[RingPoints], number: int) -> None:
     expected: dict[int, float] = {}
     for value in range(ROUNDS):
         if random.random() < 0.1:
-            await patiently(random.choice(processes).forget, [metric])
+            await patiently(random.choice(processes).delete, [metric])
             expected.clear()
         times = [random.randrange(40) for _ in range(3)]
         written = {metric: Incoming(times, [float(value)] * 3, 1000)}
@@ -88,10 +88,10 @@ async def run_upkeep(
 ) -> None:
     """Run the daemon's compaction steps at random, much more often than usual."""
     while not over.is_set():
-        upkeep = points.upkeep
+        upkeep = points.compactor
         env.advance(random.randrange(300))
         try:
-            await random.choice([upkeep.seal, upkeep.seal, upkeep.merge, upkeep.tidy])()
+            await random.choice([upkeep.seal, upkeep.seal, upkeep.merge, upkeep.clean_up])()
         except Corrupt:
             raise
         except RingstackError:

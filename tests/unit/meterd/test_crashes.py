@@ -75,16 +75,16 @@ async def live(points: RingPoints, env: FakeClockEnv, done: Callable[..., Any]) 
     for second in range(6):
         await done(points.write, {METRICS[second % 3]: at(second), METRICS[3]: at(second, 1.0)})
         if second % 2:
-            await done(points.upkeep.seal)
-            await done(points.upkeep.merge)
+            await done(points.compactor.seal)
+            await done(points.compactor.merge)
         if second == 3:
-            await done(points.forget, [METRICS[0]])
+            await done(points.delete, [METRICS[0]])
             env.advance(7200)
-            await done(points.upkeep.tidy)
-    await done(points.upkeep.seal)
-    await done(points.upkeep.merge)
+            await done(points.compactor.clean_up)
+    await done(points.compactor.seal)
+    await done(points.compactor.merge)
     env.advance(7200)
-    await done(points.upkeep.tidy)
+    await done(points.compactor.clean_up)
 
 
 async def all_of(points: Points) -> dict[str, Any]:
@@ -124,10 +124,10 @@ async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool
         await getattr(points, verb)(*pending_arguments)
         await getattr(model, verb)(*pending_arguments)
     assert await all_of(points) == await all_of(model)
-    await points.upkeep.seal()
-    await points.upkeep.merge()
+    await points.compactor.seal()
+    await points.compactor.merge()
     env.advance(7200)
-    await points.upkeep.tidy()
+    await points.compactor.clean_up()
     assert await all_of(RingPoints(env, memory)) == await all_of(model)
     await nothing_is_left(points, memory)
     return store.ended
@@ -192,9 +192,9 @@ def test_paused_writer_rewrites_its_entry_after_the_log_was_trimmed() -> None:
         await store.asleep.wait()
         for second in range(3, 6):
             await other.write({METRICS[0]: at(second)})
-        await other.upkeep.seal()
+        await other.compactor.seal()
         env.advance(7200)
-        await other.upkeep.tidy()
+        await other.compactor.clean_up()
         store.woken.set()
         await writing
         for points in (reader, other, sleeper, RingPoints(env, memory)):
@@ -212,10 +212,10 @@ def test_paused_sealer_does_not_reference_deleted_blocks() -> None:
         await other.write({METRICS[0]: at(1)})
         store = SleepyStore(memory, "put_object")
         sleeper = RingPoints(env, store)
-        sealing = asyncio.create_task(sleeper.upkeep.seal())
+        sealing = asyncio.create_task(sleeper.compactor.seal())
         await store.asleep.wait()
         env.advance(7200)
-        await other.upkeep.tidy()
+        await other.compactor.clean_up()
         store.woken.set()
         assert not await sealing
         assert list(await all_of(RingPoints(env, memory))) == METRICS[:1]

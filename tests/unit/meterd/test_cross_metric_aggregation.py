@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from core.errors import Refused, Unavailable
-from meterd.aggregates.queries import ANSWER_VALUES_MAX, searched, shares
+from meterd.aggregates.queries import RESPONSE_VALUES_MAX, overlap_fractions, search_values
 from meterd.aggregates.reading import Window
 from meterd.contract import Incoming
 from meterd.local_measures import LocalMeasures
@@ -103,7 +103,7 @@ def test_measures_can_be_searched_by_value(servers: GnocchiSite) -> None:
 
 
 def test_step_is_weighted_by_its_overlap_with_the_window() -> None:
-    weights = shares(np.array([0, 10, 20]), 10, Window(5, 22))
+    weights = overlap_fractions(np.array([0, 10, 20]), 10, Window(5, 22))
     assert weights.tolist() == [0.5, 1.0, 0.2]
 
 
@@ -133,11 +133,11 @@ def test_search_of_an_unknown_metric_returns_404(servers: GnocchiSite) -> None:
 
 def test_search_result_size_is_limited() -> None:
     async def work() -> None:
-        points, count = MemoryPoints(), ANSWER_VALUES_MAX // 2 + 1
+        points, count = MemoryPoints(), RESPONSE_VALUES_MAX // 2 + 1
         many = Incoming([at * 10**9 for at in range(count)], [1.0] * count, 1)
         await points.write({"a": many, "b": many})
         metrics = [{"id": name, "method": "mean", "spans": {10**9: None}} for name in "ab"]
-        await searched(points, {"metrics": metrics, "query": {">": 0}})
+        await search_values(points, {"metrics": metrics, "query": {">": 0}})
 
     with pytest.raises(Refused, match="More than"):
         asyncio.run(work())

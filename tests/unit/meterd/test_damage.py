@@ -25,7 +25,7 @@ async def written(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
     points = RingPoints(env, store)
     await points.write({metric_id: Incoming(TIMES, [1.5, 2.5, 3.5], 100) for metric_id in (A, B)})
     if sealed:
-        await points.upkeep.seal()
+        await points.compactor.seal()
     return store
 
 
@@ -79,7 +79,7 @@ def test_entry_from_a_newer_release_blocks_reads_and_sealing() -> None:
         newer = body + SUM.pack(xxhash.xxh3_64_intdigest(body))
         store._objects[where] = entry._replace(body=newer)
         points = RingPoints(env, store)
-        for refused in (points.read([A]), points.upkeep.seal()):
+        for refused in (points.read([A]), points.compactor.seal()):
             with pytest.raises(Unavailable, match="newer release"):
                 await refused
         store._objects[where] = entry

@@ -64,7 +64,7 @@ def test_alarms_are_disabled_when_their_project_is_deleted(
     own.create_alarm(on_metrics())
     own.create_alarm(on_metrics(), who="other")
     delete(own, with_domain=with_domain)
-    assert own.run(Evaluator(own.meterd).look()) == 1
+    assert own.run(Evaluator(own.meterd).evaluate_due()) == 1
 
 
 def test_cleanup_deletes_only_data_created_by_the_project(own: MeterSite) -> None:

@@ -140,7 +140,7 @@ def test_alarms_recover_after_the_clock_was_ahead(site: MeterSite, metrics: Watc
     site.env.advance(-day_s)
     metrics.values = (60, 70)
     assert look(site, alarm)["state"] == "ok"
-    site.run(Evaluator(site.meterd).put_right())
+    site.run(Evaluator(site.meterd).repair_schedule())
     assert look(site, alarm)["state"] == "alarm"
 
 
@@ -154,15 +154,15 @@ def test_evaluator_survives_an_unexpected_error(
         raise ValueError
 
     async def run() -> None:
-        task = asyncio.create_task(Evaluator(site.meterd).run_for_ever())
+        task = asyncio.create_task(Evaluator(site.meterd).run_forever())
         for _ in range(2):
             await looked.wait()
             looked.clear()
         assert not task.done()
         task.cancel()
 
-    monkeypatch.setattr(Evaluator, "look", fail)
-    monkeypatch.setattr("meterd.alarms.evaluator.LOOK_EVERY_S", 0)
+    monkeypatch.setattr(Evaluator, "evaluate_due", fail)
+    monkeypatch.setattr("meterd.alarms.evaluator.POLL_INTERVAL_S", 0)
     site.run(run())
 
 
@@ -188,7 +188,7 @@ def test_alarm_is_evaluated_by_only_one_process(site: MeterSite, metrics: Watche
 
     async def meanwhile() -> None:
         metrics.meanwhile = None
-        evaluated_counts.append(await Evaluator(site.meterd).look())
+        evaluated_counts.append(await Evaluator(site.meterd).evaluate_due())
         async with site.database.write() as db:
             row = await rows.by_id(db, alarms.TABLE, alarm["alarm_id"])
             assert row is not None
@@ -204,8 +204,8 @@ def test_slow_alarms_delay_only_their_own_project(
     site: MeterSite, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Projects take turns, and alarms that were not started in time remain due."""
-    monkeypatch.setattr(evaluator, "LOOK_S", 0.3)
-    monkeypatch.setattr(evaluator, "AT_ONCE", 20)
+    monkeypatch.setattr(evaluator, "PASS_TIME_LIMIT_S", 0.3)
+    monkeypatch.setattr(evaluator, "BATCH_SIZE", 20)
     many = [site.create_alarm(on_metrics({"metrics": [metrics.add_metric()]})) for _ in range(40)]
     other_alarm = site.create_alarm(
         on_metrics({"metrics": [metrics.add_metric("other")]}), who="other"
@@ -217,11 +217,11 @@ def test_slow_alarms_delay_only_their_own_project(
 
     metrics.values, metrics.meanwhile = (60, 70), slowly
     site.env.advance(61)
-    site.run(Evaluator(site.meterd).look())
+    site.run(Evaluator(site.meterd).evaluate_due())
     assert site.show_alarm(other_alarm)["state"] == "alarm"
     states = [site.show_alarm(alarm)["state"] for alarm in many]
     assert 0 < states.count("alarm") < 10
     metrics.meanwhile = None
-    while site.run(Evaluator(site.meterd).look()):
+    while site.run(Evaluator(site.meterd).evaluate_due()):
         pass
     assert {site.show_alarm(alarm)["state"] for alarm in many} == {"alarm"}

@@ -104,7 +104,7 @@ def test_event_alarm_failure_does_not_fail_the_server_operation(
     async def fail(*arguments: object) -> None:
         raise ValueError(arguments)
 
-    monkeypatch.setattr(events, "tell", fail)
+    monkeypatch.setattr(events, "queue_events", fail)
     assert site.boot()["status"] == "ACTIVE"
 
 
@@ -219,7 +219,7 @@ def test_alarm_that_can_never_match_reports_it_in_its_reason(
 
     def after_a_look() -> str:
         site.env.advance(60)
-        site.run(Evaluator(site.meterd).look())
+        site.run(Evaluator(site.meterd).evaluate_due())
         return str(site.alarming("GET", path).body["state_reason"])
 
     assert alarm["state_reason"] == "Not evaluated yet"
@@ -229,7 +229,7 @@ def test_alarm_that_can_never_match_reports_it_in_its_reason(
     site.alarming("PUT", path, on_event(event_rule=rule))
     assert after_a_look().endswith(reason)
     site.env.advance(60)
-    assert site.run(Evaluator(site.meterd).look()) == 0
+    assert site.run(Evaluator(site.meterd).evaluate_due()) == 0
 
 
 def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: MeterSite) -> None:
@@ -441,7 +441,9 @@ def test_event_storm_is_bounded_and_the_loss_is_recorded(
         async with site.database.write() as db:
             for _ in range(notifier.WAITING_MAX + 3):
                 alarms = await rows.fetch_all(db, sa.select(events.TABLE))
-                await events.occurred(db, site.meterd, alarms, EVENT, site.meterd.now_us())
+                await events.fire_matching_alarms(
+                    db, site.meterd, alarms, EVENT, site.meterd.now_us()
+                )
 
     for count in (1, 2):
         site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)

@@ -11,7 +11,7 @@ import pytest
 from meterd.points import MemoryPoints, Series
 from meterd.promql import range_functions
 from meterd.promql.answer import evaluate
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 
 SAMPLES = 5000
 ONE = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})
@@ -47,7 +47,7 @@ def query_request(query: str, *, series: int = 1, steps: int = 1) -> dict[str, A
     ],
 )
 def test_too_deep_expression_is_rejected(query: str) -> None:
-    with pytest.raises(QueryRefused, match="at most"):
+    with pytest.raises(QueryError, match="at most"):
         asyncio.run(evaluate(MemoryPoints(), query_request(query)))
 
 
@@ -56,7 +56,7 @@ def test_too_deep_expression_is_rejected(query: str) -> None:
     ["x @ 1e300", "x @ 99999999999999", "x @ -1e15", "x[99999999y]", "x offset 999999999y"],
 )
 def test_out_of_range_times_are_rejected(query: str) -> None:
-    with pytest.raises(QueryRefused, match="out of range"):
+    with pytest.raises(QueryError, match="out of range"):
         asyncio.run(evaluate(MemoryPoints(), query_request(query)))
 
 
@@ -65,12 +65,12 @@ def test_label_length_is_limited() -> None:
     query = 'label_replace(vector(1),"a","long","","")'
     for _ in range(15):
         query = f'label_join({query},"a","-","a","a")'
-    with pytest.raises(QueryRefused, match="a label value can have at most"):
+    with pytest.raises(QueryError, match="a label value can have at most"):
         asyncio.run(evaluate(MemoryPoints(), query_request(query, series=0)))
 
 
 def test_too_many_subquery_steps_are_rejected_before_allocation() -> None:
-    with pytest.raises(QueryRefused, match="steps"):
+    with pytest.raises(QueryError, match="steps"):
         asyncio.run(evaluate(MemoryPoints(), query_request("vector(1)[9999y:1ms]", series=0)))
 
 
@@ -78,7 +78,7 @@ def test_repeated_selector_counts_against_the_value_limit() -> None:
     query = " or ".join(f"x * {number}" for number in range(90))
     many_series = [(ONE[0], ONE[1] | {"number": str(number)}) for number in range(100)]
     request = query_request(query, steps=10_000) | {"series": [many_series]}
-    with pytest.raises(QueryRefused, match="too many series and steps"):
+    with pytest.raises(QueryError, match="too many series and steps"):
         asyncio.run(evaluate(Dense(), request))
 
 
@@ -118,11 +118,11 @@ def test_cancelled_query_stops_running() -> None:
 
 
 def test_holt_winters_limits_its_samples() -> None:
-    with pytest.raises(QueryRefused, match="samples"):
+    with pytest.raises(QueryError, match="samples"):
         asyncio.run(evaluate(Dense(), query_request("holt_winters(x[2h], 0.5, 0.5)", steps=9000)))
 
 
-@pytest.mark.parametrize("name", sorted(range_functions.ONE_BY_ONE))
+@pytest.mark.parametrize("name", sorted(range_functions.PER_WINDOW_FUNCTIONS))
 def test_slicing_windows_does_not_change_the_result(name: str) -> None:
     times = np.arange(600, dtype=np.int64) * 1000
     steps = np.arange(-50_000, 900_000, 700, dtype=np.int64)

@@ -15,9 +15,9 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from meterd.prometheus import remote_write, series
-from meterd.prometheus.scrape import Measured, Scrape
+from meterd.prometheus.scrape import Scrape, ScrapedSample
 from meterd.prometheus.series import TenantScope
-from meterd.promql.errors import QueryRefused
+from meterd.promql.errors import QueryError
 from tests.support.compute_harness import PROJECTS, NearLink
 from tests.support.identity_harness import Reply
 from tests.support.remote_write import encoded
@@ -130,11 +130,11 @@ def test_inactive_series_are_purged(tmp_path: Path) -> None:
     for name in ("gone", "stays"):
         assert send(site, {"__name__": name}, 1).status == 204
     for _ in range(32):
-        assert site.run(series.forget(site.meterd)) == 0
+        assert site.run(series.purge_expired(site.meterd)) == 0
         site.env.advance(86_400)
         assert send(site, {"__name__": "stays"}, 1).status == 204
     site.env.advance(60)
-    assert site.run(series.forget(site.meterd)) == 1
+    assert site.run(series.purge_expired(site.meterd)) == 1
     assert len(site.run(site.points.metric_ids())) == 1
     assert get_prometheus(site, "series", **{"match[]": '{__name__=~".+"}'}) == [
         {"__name__": "stays"}
@@ -267,7 +267,7 @@ def test_query_for_one_resource_reads_no_other_rows(
 
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
-        sight = TenantScope(PROJECTS["admin"], of_all=True)
+        sight = TenantScope(PROJECTS["admin"], all_projects=True)
         matches = site.run(series.matching(site.database, sight, [(label, "=", server)]))
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
@@ -288,7 +288,7 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
     The results must agree for any attribute type, and for any read order of two resources with the
     same name.
     """
-    monkeypatch.setattr(series, "AT_ONCE", 1)
+    monkeypatch.setattr(series, "BATCH_SIZE", 1)
     kind = {"name": "flagged", "attributes": {"instance_id": {"type": "bool", "required": True}}}
     assert site.metric("POST", "/v1/resource_type", kind, who="admin").status == 201
     metrics = {f"same{number}": {"archive_policy_name": "low"} for number in range(8)}
@@ -304,10 +304,10 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
 
     def search(project: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
-        sight = TenantScope(PROJECTS[project], of_all=project == "admin")
+        sight = TenantScope(PROJECTS[project], all_projects=project == "admin")
         return list(site.run(series.matching(site.database, sight, [(label, operator, value)])))
 
-    for label, value in itertools.product(series.ABOUT, ("twin", "True", "1", "")):
+    for label, value in itertools.product(series.RESOURCE_LABELS, ("twin", "True", "1", "")):
         for caller in ("demo", "admin", "other"):
             assert search(caller, label, "=", value) == search(caller, label, "=~", value)
     assert [
@@ -328,7 +328,7 @@ def test_alarm_can_evaluate_remote_write_series(site: MeterSite) -> None:
 def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> None:
     link = NearLink(site, "host1")
     link.app = site.apps["/prometheus"]
-    samples = [Measured({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
+    samples = [ScrapedSample({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
     scrape = msgspec.json.encode(Scrape(site.meterd.now_us() // 1000, samples))
     assert site.run(link.call("POST", "/prometheus/node/host1", scrape)).status == 204
     assert site.run(link.call("POST", "/prometheus/node/host2", scrape)).status == 403
@@ -359,7 +359,9 @@ def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
         looking = asyncio.create_task(
-            series.matching(site.database, TenantScope(PROJECTS["other"], of_all=False), matchers)
+            series.matching(
+                site.database, TenantScope(PROJECTS["other"], all_projects=False), matchers
+            )
         )
         turns = 0
         while not looking.done():
@@ -388,7 +390,7 @@ def test_highly_compressed_body_causes_only_bounded_work(site: MeterSite, one: b
 
 def test_series_per_request_are_limited() -> None:
     sent = remote_write.decoded(bytes(cramjam.snappy.compress_raw(b"\x0a\x00" * 900_000)))
-    with pytest.raises(QueryRefused, match="more than 20000 series"):
+    with pytest.raises(QueryError, match="more than 20000 series"):
         list(sent)
 
 

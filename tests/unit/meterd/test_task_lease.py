@@ -8,7 +8,7 @@ from tests.support.telemetry_harness import MeterSite
 
 def test_lease_is_granted_once_per_interval(site: MeterSite) -> None:
     def take(every_s: int) -> bool:
-        return bool(site.run(periodic_lease.take(site.meterd, "x", every_s)))
+        return bool(site.run(periodic_lease.try_acquire(site.meterd, "x", every_s)))
 
     assert [take(3600), take(3600)] == [True, False]
     assert take(1)  # A shorter interval takes effect immediately.

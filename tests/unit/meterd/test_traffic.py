@@ -89,13 +89,13 @@ def test_buckets_are_measured_until_they_are_deleted(own: MeterSite) -> None:
         raise Unavailable("NoAnswer", project_id)
 
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"12345", Draft("", {}, etag="e")))
-    own.run(Pollsters(own.meterd).look())
+    own.run(Pollsters(own.meterd).poll())
     sizes = [total(own, name, "storage.containers.objects.size") for name in "ab"]
     assert (sizes, total(own, "", "storage.objects.size")) == ([5, 0], 5)
     assert resources(own, "other") == {}
     own.run(own.objects.delete_container(ACCOUNT, "b"))
     for service, ended in ((replace(own.meterd, account_of=away), []), (own.meterd, ["b"])):
-        own.run(Pollsters(service).look())
+        own.run(Pollsters(service).poll())
         assert [name for name, resource in resources(own).items() if resource["ended_at"]] == ended
 
 
@@ -162,10 +162,10 @@ def test_only_the_most_recently_deleted_buckets_are_kept(own: MeterSite) -> None
     """Other ended resources are not affected."""
     levels = Pollsters(own.meterd)
     for name in "ab":
-        own.run(levels.look())
+        own.run(levels.poll())
         own.run(own.objects.delete_container(ACCOUNT, name))
         own.env.advance(600)
-    own.run(levels.look())
+    own.run(levels.poll())
     register = ResourceRegistry(own.meterd, SettingsFile(None))
     assert [own.run(register.purge_excess(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
     assert sorted(resources(own)) == ["", "b"]
@@ -187,7 +187,7 @@ def drawn(site: MeterSite, query: str) -> dict[str, float]:
 
 def test_console_query_finds_the_size_of_a_bucket(own: MeterSite) -> None:
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
-    own.run(Pollsters(own.meterd).look())
+    own.run(Pollsters(own.meterd).poll())
     values = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
     assert values == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
 
@@ -202,7 +202,7 @@ def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) ->
     own.run_until_idle()
     for _ in range(2):
         own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
-    own.run(Pollsters(own.meterd).look())
+    own.run(Pollsters(own.meterd).poll())
     volume = own.call("GET", f"/volumes/{name}", prefix=prefix).body["volume"]
     speeds = {"disk.device.read.bytes", "disk.device.write.bytes"}
     assert drawn(own, volume_expression(volume, 60)).keys() == {"volume.size", *speeds}
@@ -214,7 +214,7 @@ def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) ->
 def test_size_sample_is_valid_until_the_next_poll(own: MeterSite, minutes: int) -> None:
     """The next poll arrives a few seconds late. An explicit `lookback_delta` takes precedence."""
     own.choose(f"levels: {{interval: {minutes} minutes}}")
-    own.run(Pollsters(own.meterd).look())
+    own.run(Pollsters(own.meterd).poll())
     size = "ceilometer_storage_objects_size"
     (result,) = get_prometheus(own, "query", query=f"timestamp({size})")["result"]
     next_s = float(result["value"][1]) + 60 * minutes
@@ -246,7 +246,7 @@ def test_traffic_alarm_is_ok_when_there_is_no_traffic(
     proxy.tell()
     states = []
     for _ in range(periods + 4):
-        own.run(Evaluator(own.meterd).look())
+        own.run(Evaluator(own.meterd).evaluate_due())
         states.append(own.show_alarm(alarm)["state"])
         own.env.advance(61)
     assert (set(states), states[-1]) == ({"alarm", "ok"}, "ok")

@@ -11,8 +11,8 @@ import pytest
 from stackd.fault import TemplateFault
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.environment import Environment
-from stackd.template.languages import parsed
-from stackd.template.parameters import checked, converted
+from stackd.template.languages import parse_template
+from stackd.template.parameters import check_declarations, convert_value
 
 HOT = {"heat_template_version": "2018-08-31"}
 
@@ -45,7 +45,7 @@ HOT = {"heat_template_version": "2018-08-31"}
 def test_values_are_converted_to_their_types(
     schema: dict[str, Any], given: Any, found: Any
 ) -> None:
-    assert converted(schema, given, "p") == found
+    assert convert_value(schema, given, "p") == found
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_values_are_converted_to_their_types(
 )
 def test_values_violating_constraints_are_rejected(constraint: dict[str, Any], given: str) -> None:
     with pytest.raises(TemplateFault):
-        converted({"type": "string", "constraints": [constraint]}, given, "p")
+        convert_value({"type": "string", "constraints": [constraint]}, given, "p")
 
 
 def test_unknown_constraint_is_rejected_by_name() -> None:
@@ -70,7 +70,7 @@ def test_unknown_constraint_is_rejected_by_name() -> None:
     schema = {"type": "string", "constraints": [{"allowed_value": ["a"]}]}
     raw = {"heat_template_version": "2018-08-31", "parameters": {"p": schema}}
     with pytest.raises(TemplateFault, match="did you mean allowed_values"):
-        checked(parsed(raw))
+        check_declarations(parse_template(raw))
 
 
 PASSWORD = r"(?=^.{6,255}$)((?=.*\d)(?=.*[A-Z])|(?=.*\d)(?=.*[^A-Za-z0-9]))(?!.*[ (])^.*"
@@ -94,7 +94,7 @@ def test_patterns_support_leading_lookahead(pattern: str, given: str, is_fit: bo
     """Password patterns commonly use lookahead."""
     schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
     with contextlib.nullcontext() if is_fit else pytest.raises(TemplateFault):
-        assert converted(schema, given, "p") == given
+        assert convert_value(schema, given, "p") == given
 
 
 LONG = ("(a+)+$", "(a|aa)+", "(a*)*b", "a{1,500}a{1,500}b", "(?=(a+)+$)" * 49, "(?=" * 160)
@@ -106,7 +106,7 @@ def test_pattern_matching_is_fast(pattern: str) -> None:
     began = time.process_time()
     schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
     with pytest.raises(TemplateFault):
-        converted(schema, "a" * 50_000 + "c", "p")
+        convert_value(schema, "a" * 50_000 + "c", "p")
     assert time.process_time() - began < 2
 
 
@@ -114,7 +114,7 @@ def test_pattern_matching_is_fast(pattern: str) -> None:
 def test_numbers_must_be_finite(given: str) -> None:
     """JSON cannot store infinity or NaN."""
     with pytest.raises(TemplateFault):
-        converted({"type": "number"}, given, "p")
+        convert_value({"type": "number"}, given, "p")
 
 
 def declared(kind: str, constraint: Any) -> dict[str, Any]:
@@ -146,7 +146,7 @@ def declared(kind: str, constraint: Any) -> dict[str, Any]:
 )
 def test_invalid_constraint_is_rejected_without_a_value(kind: str, constraint: Any) -> None:
     with pytest.raises(TemplateFault, match=r"parameters\.p"):
-        checked(parsed(declared(kind, constraint)))
+        check_declarations(parse_template(declared(kind, constraint)))
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_invalid_constraint_is_rejected_without_a_value(kind: str, constraint: A
 )
 def test_parameter_groups_must_list_known_parameters_once(groups: Any) -> None:
     with pytest.raises(TemplateFault, match="parameter_groups"):
-        parsed({**HOT, "parameters": {"p": {"type": "string"}}, "parameter_groups": groups})
+        parse_template({**HOT, "parameters": {"p": {"type": "string"}}, "parameter_groups": groups})
 
 
 @pytest.mark.parametrize(
@@ -176,11 +176,11 @@ def test_cfn_constraints_keep_fractions_and_apply_to_list_items(
     schema: Any, good: Any, bad: Any
 ) -> None:
     raw = {"Parameters": {"P": schema}, "Resources": {"One": {"Type": "OS::Heat::None"}}}
-    template = parsed(raw)
-    checked(template)
-    converted(template.parameters["P"], good, "P")
+    template = parse_template(raw)
+    check_declarations(template)
+    convert_value(template.parameters["P"], good, "P")
     with pytest.raises(TemplateFault):
-        converted(template.parameters["P"], bad, "P")
+        convert_value(template.parameters["P"], bad, "P")
 
 
 def test_empty_default_of_a_number_means_no_value() -> None:
