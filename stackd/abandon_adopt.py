@@ -13,11 +13,11 @@ from core.sql.rows import Row
 from stackd import admin_rights
 from stackd.db import exports, stacks
 from stackd.fault import TemplateFault
-from stackd.restore import HELD
+from stackd.restore import SNAPSHOT_KEY
 from stackd.service import Service
-from stackd.template.hot import loaded, measure, section
+from stackd.template.hot import check_limits, load_document, section
 
-PARTS = ("template", "environment", "files")
+DEFINITION_FIELDS = ("template", "environment", "files")
 NO_RESOURCE_ID = "Resource ID was not provided."  # Heat's message.
 # Heat exports a nested stack without a `resource_id`. This stands in until the stack is adopted.
 NESTED_STACK = "(nested stack)"
@@ -44,7 +44,7 @@ async def export_stack(db: Connection, row: Row) -> Row:
             resources[resource["name"]]["resources"] = more["resources"]
     return {
         **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
-        **{name: row["definition"][name] for name in PARTS},
+        **{name: row["definition"][name] for name in DEFINITION_FIELDS},
         "stack_user_project_id": row["project_id"],
         "resources": resources,
     }
@@ -62,7 +62,7 @@ async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
     await stacks.change(db, service, row, **gone, reason="Stack was abandoned")
 
 
-def received(body: Mapping[str, Any]) -> tuple[Row, Row]:
+def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
     """Merge `adopt_stack_data` into a request body.
 
     Returns:
@@ -78,15 +78,15 @@ def received(body: Mapping[str, Any]) -> tuple[Row, Row]:
     try:
         data = msgspec.json.decode(adopt_data) if isinstance(adopt_data, str) else adopt_data
     except msgspec.MsgspecError:
-        data = loaded(adopt_data, "adopt_stack_data")
+        data = load_document(adopt_data, "adopt_stack_data")
     data = section(data, "adopt_stack_data")
     if not data.get("template"):
         raise TemplateFault("adopt_stack_data has no template")
     resources = section(data.get("resources"), "adopt_stack_data.resources")
-    measure(resources, "adopt_stack_data")
+    check_limits(resources, "adopt_stack_data")
     for name, resource in resources.items():
         section(section(resource, name).get("resource_data"), f"{name}.resource_data")
-    return {**body, **{name: data[name] for name in PARTS if data.get(name)}}, resources
+    return {**body, **{name: data[name] for name in DEFINITION_FIELDS if data.get(name)}}, resources
 
 
 async def adopt(db: Connection, service: Service, stack: Row, resources: Row) -> None:
@@ -116,7 +116,7 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
             "data": {
                 **_adoptable_data(resource, name),
                 **({"within": resource["resources"]} if resource.get("resources") else {}),
-                admin_rights.LENT: not stack["definition"].get("admins"),
+                admin_rights.MEMBER_SUPPLIED: not stack["definition"].get("admins"),
             },
             "created_us": now_us,
             "updated_us": now_us,
@@ -130,4 +130,4 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
 
 def _adoptable_data(resource: Row, name: str) -> Row:
     data = section(resource.get("resource_data"), f"{name}.resource_data")
-    return {key: value for key, value in data.items() if key not in {HELD, stacks.REJECTED}}
+    return {key: value for key, value in data.items() if key not in {SNAPSHOT_KEY, stacks.REJECTED}}

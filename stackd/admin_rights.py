@@ -13,10 +13,10 @@ from core.sql.rows import Row
 
 Admins = tuple[str, ...]  # User IDs.
 # Resource data key, set if no administrator has confirmed that the resource belongs to the stack.
-LENT = "lent"
+MEMBER_SUPPLIED = "lent"
 
 
-def givers(identity: Identity, project_id: str, *others: Iterable[str]) -> Admins:
+def contributing_admins(identity: Identity, project_id: str, *others: Iterable[str]) -> Admins:
     """Return the IDs of the caller and earlier contributors if all are administrators.
 
     The result is empty if the caller is not an administrator of the project, or if any group in
@@ -29,12 +29,12 @@ def givers(identity: Identity, project_id: str, *others: Iterable[str]) -> Admin
     return tuple(sorted({identity.user_id}.union(*before)))
 
 
-def is_closed(definition: Row, identity: Identity, project_id: str) -> bool:
+def hides_values_from(definition: Row, identity: Identity, project_id: str) -> bool:
     """Return True if an administrator's stack hides values from this non-admin caller.
 
     User passwords are an example of such values.
     """
-    return bool(definition.get("hiders")) and not givers(identity, project_id)
+    return bool(definition.get("hiders")) and not contributing_admins(identity, project_id)
 
 
 def admins_of(stack: Row) -> Admins:

@@ -14,7 +14,7 @@ from stackd.api.discovery import Discovery
 from stackd.api.resources import Resources
 from stackd.api.snapshots import Snapshots
 from stackd.api.stacks import Stacks
-from stackd.api.template_info import Language
+from stackd.api.template_info import TemplateInfo
 from stackd.api.view import for_readers
 from stackd.cloudformation.api import NAMESPACE, CloudFormation
 from stackd.fault import error_response
@@ -47,7 +47,7 @@ def routes_of(service: Service) -> list[Route]:
         Stacks(service),
         Resources(service),
         Snapshots(service),
-        Language(service),
+        TemplateInfo(service),
         Configs(service),
         Deployments(service),
         Discovery(),

@@ -35,7 +35,7 @@ class Containers:
     def __init__(self, caller: Caller, token_of: TokenOf, url: str) -> None:
         self._caller, self._token_of, self.url = caller, token_of, url
 
-    async def ask(
+    async def request(
         self,
         stack: Row,
         method: str,
@@ -87,7 +87,7 @@ class Containers:
             )
             raise Refused("BadAddress", text)
         span = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
-        reply = await self.ask(stack, "GET", quote(path), headers=span)
+        reply = await self.request(stack, "GET", quote(path), headers=span)
         if reply.status == 416:  # The object is empty.
             return ""
         if reply.status >= 400:

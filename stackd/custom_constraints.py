@@ -20,10 +20,10 @@ from core.sql.rows import Row
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.template.definition import ResolvedTemplate
-from stackd.template.hot import nearest
+from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN
 
-ASKED_MAX = 200  # Maximum number of checks per template.
+CHECKS_MAX = 200  # Maximum number of checks per template.
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
 LISTS = {  # Constraint -> (list path, response key), for lookups by ID or name.
     "glance.image": ("/image/v2/images", "images"),
@@ -48,7 +48,7 @@ SINGLE = {  # Resources whose name is their ID.
 }
 LABEL = r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)"
 # Each validator returns a true value for valid input, or raises ValueError.
-FORMS: Mapping[str, Callable[[str], Any]] = {
+FORMAT_VALIDATORS: Mapping[str, Callable[[str], Any]] = {
     "ip_addr": ipaddress.ip_address,
     "net_cidr": lambda text: "/" in text and ipaddress.ip_interface(text),
     "ip_or_cidr": ipaddress.ip_interface,
@@ -72,7 +72,7 @@ async def check(
     checks = await task.service.offload(_collect_checks, design, before or {})
     for (name, kind, value), constraint in checks.items():
         location = f"Parameter '{name}' is invalid"
-        if not await _holds(task, kind, value, location):
+        if not await _is_satisfied(task, kind, value, location):
             subject = "it" if design.template.parameters[name].get("hidden") else f'"{value[:255]}"'
             reason = constraint.get("description") or f"{subject} does not validate {kind}"
             raise TemplateFault(design.without_hidden(str(reason)), location)
@@ -84,7 +84,7 @@ def _collect_checks(
     """Return the constraints to check, keyed by (parameter name, kind, value).
 
     Raises:
-        TemplateFault: There are more than ASKED_MAX checks.
+        TemplateFault: There are more than CHECKS_MAX checks.
     """
     checks: dict[tuple[str, str, str], Row] = {}
     count = 0
@@ -95,23 +95,23 @@ def _collect_checks(
         custom = [candidate for candidate in constraints if candidate.get("custom_constraint")]
         values = [item for item in (value if isinstance(value, list) else [value]) if item != ""]
         count += len(custom) * len(values)
-        if count > ASKED_MAX:
-            text = f"more than {ASKED_MAX} values have a custom_constraint"
+        if count > CHECKS_MAX:
+            text = f"more than {CHECKS_MAX} values have a custom_constraint"
             raise TemplateFault(text, "parameters")
         for constraint, item in itertools.product(custom, map(str, values) if custom else ()):
             checks.setdefault((name, str(constraint["custom_constraint"]), item), constraint)
     return checks
 
 
-async def _holds(task: ResourceContext, kind: str, value: str, location: str) -> bool:
+async def _is_satisfied(task: ResourceContext, kind: str, value: str, location: str) -> bool:
     try:
-        if kind in FORMS:
-            return bool(await task.service.offload(FORMS[kind], value))
+        if kind in FORMAT_VALIDATORS:
+            return bool(await task.service.offload(FORMAT_VALIDATORS[kind], value))
         if task.stack.get("is_narrow") and (kind in SINGLE or kind in LISTS):
             # A restricted credential cannot create stacks and must not read with member rights.
             return True
         if kind in SINGLE:
-            return bool(await task.ask("GET", f"{SINGLE[kind]}/{quote(value, safe='')}"))
+            return bool(await task.request("GET", f"{SINGLE[kind]}/{quote(value, safe='')}"))
         if kind in LISTS:
             return bool(await task.find(*LISTS[kind], value))
     # Time zone lookups raise the last two.
@@ -119,7 +119,6 @@ async def _holds(task: ResourceContext, kind: str, value: str, location: str) ->
         return False
     except Refused as error:  # The caller is not permitted to look up the value.
         raise TemplateFault(f"{kind} cannot be looked up ({error.code})", location) from None
-    text = (
-        f'the constraint "{kind[:80]}" is not supported{nearest(kind, [*FORMS, *SINGLE, *LISTS])}'
-    )
+    text = f'the constraint "{kind[:80]}" is not supported'
+    text += did_you_mean(kind, [*FORMAT_VALIDATORS, *SINGLE, *LISTS])
     raise TemplateFault(text, location, kind="NotSupported")

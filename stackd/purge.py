@@ -1,6 +1,6 @@
 """Purge of deleted stacks and their events.
 
-A deleted stack is retained for a month if it is among its project's latest `KEPT_MAX`. The cap
+A deleted stack is retained for a month if it is among its project's latest `RETAINED_MAX`. The cap
 exists because some projects create and delete stacks continuously.
 """
 
@@ -17,19 +17,19 @@ from stackd.db import stacks
 from stackd.template.definition import StackDefinition
 from stackd.template.hot import VERSION, VERSIONS
 
-KEPT_US = 30 * 86_400 * 1_000_000
-KEPT_MAX = 1000
-AT_ONCE = 500  # Rows per DELETE statement.
+RETENTION_US = 30 * 86_400 * 1_000_000
+RETAINED_MAX = 1000
+BATCH_SIZE = 500  # Rows per DELETE statement.
 
 
-def remembered(definition: Row) -> Row:
+def retained_definition(definition: Row) -> Row:
     """Return the definition to retain for a deleted stack, without its files.
 
     A large definition is replaced by an empty one, so that deleted stacks use no more storage than
     the project's quota.
     """
     without_files = {**definition, "files": {}}
-    is_small = quota.size_of(without_files) <= quota.ROOM_BYTES // KEPT_MAX
+    is_small = quota.size_of(without_files) <= quota.QUOTA_BYTES // RETAINED_MAX
     return (
         without_files
         if is_small
@@ -37,7 +37,7 @@ def remembered(definition: Row) -> Row:
     )
 
 
-async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
+async def purge_deleted(db: Connection, now_us: int, kept_max: int = RETAINED_MAX) -> None:
     """Remove deleted stacks that are too old or exceed `kept_max` in their project."""
     table = stacks.TABLE
     rank = sa.func.row_number().over(
@@ -48,9 +48,9 @@ async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
         .where(table.c.deleted_us > 0)
         .subquery()
     )
-    is_old = (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
+    is_old = (gone.c.deleted_us < now_us - RETENTION_US) | (gone.c.place > kept_max)
     expired_ids = [
         row["id"] for row in await rows.fetch_all(db, sa.select(gone.c.id).where(is_old))
     ]
-    for start in range(0, len(expired_ids), AT_ONCE):
-        await rows.delete(db, table, table.c.id.in_(expired_ids[start : start + AT_ONCE]))
+    for start in range(0, len(expired_ids), BATCH_SIZE):
+        await rows.delete(db, table, table.c.id.in_(expired_ids[start : start + BATCH_SIZE]))

@@ -17,10 +17,10 @@ from core.sql.database import Connection
 from stackd.fault import StackFault
 from stackd.tables import change_set, snapshot, stack
 
-ROOM_BYTES = 256 << 20  # Per project.
+QUOTA_BYTES = 256 << 20  # Per project.
 # Smaller nested stacks skip the check, which would be too costly for every group member.
 SMALL_BYTES = 16 << 10
-KEPT = 2  # Definitions per stack: the current and the previous one.
+DEFINITIONS_PER_STACK = 2  # Definitions per stack: the current and the previous one.
 
 
 def size_of(value: Any) -> int:
@@ -30,33 +30,33 @@ def size_of(value: Any) -> int:
 
 async def check(db: Connection, project_id: str, more_bytes: int) -> None:
     """Raise Fault 403 if `more_bytes` would exceed the project's quota."""
-    if not await is_left(db, project_id, more_bytes):
-        raise StackFault(403, "RequestLimitExceeded", full())
+    if not await has_room_for(db, project_id, more_bytes):
+        raise StackFault(403, "RequestLimitExceeded", exceeded_message())
 
 
-async def check_within(db: Connection, project_id: str, more_bytes: int) -> None:
+async def check_nested(db: Connection, project_id: str, more_bytes: int) -> None:
     """Raise Refused if a nested stack would exceed the project's quota.
 
     A nested stack stores its own copy of the values that its parent passes in.
     """
-    if more_bytes > SMALL_BYTES and not await is_left(db, project_id, more_bytes):
-        raise Refused("RequestLimitExceeded", full())
+    if more_bytes > SMALL_BYTES and not await has_room_for(db, project_id, more_bytes):
+        raise Refused("RequestLimitExceeded", exceeded_message())
 
 
-def full() -> str:
+def exceeded_message() -> str:
     """Return the error message for an exceeded quota."""
     return (
         "A project's templates, files, snapshots and change sets are limited to "
-        f"{ROOM_BYTES >> 20} MiB in total: delete some."
+        f"{QUOTA_BYTES >> 20} MiB in total: delete some."
     )
 
 
-async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
+async def has_room_for(db: Connection, project_id: str, more_bytes: int) -> bool:
     """Return True if the project's quota allows `more_bytes` more."""
     table = stack.stack
     alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
     stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.summary).where(*alive))
-    used_bytes = sum(row["summary"].get("bytes", 0) * KEPT for row in stack_rows)
+    used_bytes = sum(row["summary"].get("bytes", 0) * DEFINITIONS_PER_STACK for row in stack_rows)
     for other in (snapshot.snapshot, change_set.change_set):
         in_project = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))
         used_bytes += int(
@@ -65,4 +65,4 @@ async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
             ).scalar()
             or 0
         )
-    return bool(used_bytes + more_bytes <= ROOM_BYTES)
+    return bool(used_bytes + more_bytes <= QUOTA_BYTES)

@@ -17,7 +17,7 @@ from typing import Any
 from core.sql.rows import Row
 from stackd.template.environment import is_template
 
-HELD = "snapshot"  # Key in resource data: the image or backup from the last snapshot.
+SNAPSHOT_KEY = "snapshot"  # Key in resource data: the image or backup from the last snapshot.
 # Key in resource data: the mark of the restore that created or overwrote it.
 MARK = "restored"
 # Keys in group data that determine membership, in addition to the template.
@@ -41,8 +41,8 @@ def _restore_entries(resources: Row) -> Row:
     entries = {}
     for name, resource in resources.items():
         data = resource["resource_data"]
-        if HELD in data:
-            entries[name] = {"type": resource["type"], HELD: data[HELD]}
+        if SNAPSHOT_KEY in data:
+            entries[name] = {"type": resource["type"], SNAPSHOT_KEY: data[SNAPSHOT_KEY]}
         elif "resources" in resource:
             members = {key: data[key] for key in MEMBERSHIP if key in data}
             within = _restore_entries(resource["resources"])
@@ -50,7 +50,7 @@ def _restore_entries(resources: Row) -> Row:
     return entries
 
 
-def of(definition: Row | None) -> Row:
+def order_of(definition: Row | None) -> Row:
     """Return the restore order of a stored stack definition, or an empty dict."""
     return (definition or {}).get("restoring") or {}
 
@@ -58,8 +58,8 @@ def of(definition: Row | None) -> Row:
 def stopped(definition: Row) -> Row:
     """Return the stored definition with its mark cleared, which stops overwriting."""
     return (
-        {**definition, "restoring": {**of(definition), "mark": ""}}
-        if of(definition)
+        {**definition, "restoring": {**order_of(definition), "mark": ""}}
+        if order_of(definition)
         else definition
     )
 
@@ -77,7 +77,7 @@ def part(restoring: Row, name: str, type_name: str) -> Row:
     return {**restoring, "resources": {}, **entry} if is_same_type else {}
 
 
-def is_owed(entry: Row, row: Row) -> bool:
+def is_pending(entry: Row, row: Row) -> bool:
     """Return True if the restore must still overwrite this existing resource."""
     has_failed = (row["action"], row["status"]) == ("UPDATE", "FAILED")
     return bool(entry.get("mark")) and (row["data"].get(MARK) != entry["mark"] or has_failed)
@@ -93,9 +93,9 @@ def restore_properties(entry: Row, properties: Mapping[str, Any]) -> Mapping[str
 
     If a later update named another source, return `properties` unchanged.
     """
-    if HELD not in entry:
+    if SNAPSHOT_KEY not in entry:
         return properties
-    snapshot = entry[HELD]
+    snapshot = entry[SNAPSHOT_KEY]
     sources = snapshot["instead_of"]
     if not entry["mark"] and any(properties.get(name) != sources[name] for name in sources):
         return properties

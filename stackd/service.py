@@ -47,14 +47,16 @@ class Service:
     # Networks allowed for template downloads, besides the Internet.
     allow: tuple[Network, ...] = ()
     woken: asyncio.Event = field(default_factory=asyncio.Event)
-    _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    _offload_locks: WeakValueDictionary[str, asyncio.Lock] = field(
+        default_factory=WeakValueDictionary
+    )
 
     async def offload(self, work: Callable[[*Args], T], *args: *Args) -> T:
         """Run template processing in a thread, one call per project at a time.
 
         Processing can take seconds, and the small thread pool also verifies passwords.
         """
-        turn = self._turns.setdefault(ASKER.get(), asyncio.Lock())
+        turn = self._offload_locks.setdefault(ASKER.get(), asyncio.Lock())
         await turn.acquire()
         running = asyncio.create_task(self.env.offload(partial(work, *args)))
         # The thread keeps running even if the caller is cancelled.

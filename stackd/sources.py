@@ -23,10 +23,10 @@ from core.sql.rows import Row
 from stackd.containers import path_of
 from stackd.fault import TemplateFault
 from stackd.service import Service
-from stackd.template.definition import StackDefinition, check_request, received
+from stackd.template.definition import StackDefinition, build_definition, check_request
 from stackd.template.environment import is_template
-from stackd.template.hot import TEXT_BYTES_MAX, Definition, loaded
-from stackd.template.languages import parsed
+from stackd.template.hot import TEXT_BYTES_MAX, Definition, load_document
+from stackd.template.languages import parse_template
 
 # Limits on the total downloads of one request.
 FILES_MAX, BYTES_MAX, TIME_S = 200, 4 << 20, 30
@@ -111,7 +111,7 @@ async def definition_from_request(
             if url and not body.get("template") and url not in request_files and url not in fetched:
                 await fetch(url, url)
             full_body = {**body, "files": {**request_files, **fetched}}
-            definition = await service.offload(received, full_body, former)
+            definition = await service.offload(build_definition, full_body, former)
             while missing := await service.offload(_missing, definition):
                 for name in missing:
                     await fetch(name, name)
@@ -136,7 +136,7 @@ async def _objects(service: Service, owner: Row, container: str) -> list[str]:
         Unavailable: The object store is unavailable.
     """
     path = f"{path_of(container)}?format=json&limit={FILES_MAX + 1}"
-    reply = await service.containers.ask(owner, "GET", path)
+    reply = await service.containers.request(owner, "GET", path)
     if reply.status >= 300:
         raise TemplateFault(f"there is no container {container[:80]}", "files_container")
     return [entry["name"] for entry in reply.json() or () if not entry["name"].endswith("/")]
@@ -172,7 +172,9 @@ def _missing(definition: StackDefinition) -> list[str]:
 
 def _resources(template: str | Mapping[str, Any]) -> Mapping[str, Definition]:
     try:
-        return parsed(loaded(template) if isinstance(template, str) else template).resources
+        return parse_template(
+            load_document(template) if isinstance(template, str) else template
+        ).resources
     except TemplateFault:  # The error is reported where the template is used.
         return {}
 

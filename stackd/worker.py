@@ -8,14 +8,14 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.engine.converge import reconcile_stack_tree
-from stackd.purge import forget
+from stackd.purge import purge_deleted
 from stackd.service import Service
 
 PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operation.
-LOOKS_MAX = 50  # Reconcile passes before yielding to other jobs.
+PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
-async def work_on(service: Service, work: Row) -> Finish:
+async def reconcile_job(service: Service, work: Row) -> Finish:
     """Reconcile a stack as far as currently possible.
 
     Raises:
@@ -29,7 +29,7 @@ async def work_on(service: Service, work: Row) -> Finish:
         ):  # A new operation has just been requested.
             await stacks.enqueue(db, service, root, anew=True)
 
-    for _ in range(LOOKS_MAX):
+    for _ in range(PASSES_MAX):
         done = await reconcile_stack_tree(service, work["subject_id"])
         if done is None:
             return finish
@@ -38,9 +38,9 @@ async def work_on(service: Service, work: Row) -> Finish:
     raise Reschedule(0)
 
 
-HANDLERS = {"stack.advance": JobHandler(work_on)}
+HANDLERS = {"stack.advance": JobHandler(reconcile_job)}
 
 
 def worker_of(service: Service) -> Worker[Service]:
     """Create the orchestration job worker for this process."""
-    return Worker(service, stacks.JOBS, HANDLERS, tidy=forget)
+    return Worker(service, stacks.JOBS, HANDLERS, tidy=purge_deleted)

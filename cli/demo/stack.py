@@ -138,7 +138,7 @@ class StackDemo:
     async def run(self) -> None:
         """Run all steps of the stack demo."""
         stack_template = template()
-        needs = ResolvedTemplate(StackDefinition(stack_template), FACTS).needs
+        needs = ResolvedTemplate(StackDefinition(stack_template), FACTS).dependencies
         click.echo(
             f"\nTwo web servers from one template: {len(needs)} resources and their dependencies"
         )

@@ -13,7 +13,7 @@ from core.api.call import ApiRequest
 from core.sql.rows import Row
 from stackd.resources.base import message_in
 from stackd.resources.nova_api import BASE
-from stackd.resources.registry import KINDS, OUTSIDE
+from stackd.resources.registry import EXTERNAL_TYPE, RESOURCE_TYPES
 from stackd.resources.server import Server
 from stackd.service import Service
 from stackd.template.definition import CONSOLES, ResolvedTemplate
@@ -31,9 +31,9 @@ async def with_consoles(
     results = []
     for row in resource_rows:
         kind, console_attributes = (
-            KINDS.get(
+            RESOURCE_TYPES.get(
                 row["properties"].get("resolved_type")
-                if row["resolved_type"] == OUTSIDE
+                if row["resolved_type"] == EXTERNAL_TYPE
                 else row["resolved_type"]
             ),
             dict[str, Any](),

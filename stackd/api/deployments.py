@@ -26,7 +26,7 @@ from stackd.service import Service
 TABLE = software_deployments.TABLE
 TOP = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # Per project.
-OF_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
+PER_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
 REQUEST_BODY = ObjectSchema(
     {
@@ -39,7 +39,14 @@ REQUEST_BODY = ObjectSchema(
         "output_values": nullable(any_object),
     }
 )
-CHANGED = ("config_id", "action", "status", "status_reason", "input_values", "output_values")
+UPDATABLE_FIELDS = (
+    "config_id",
+    "action",
+    "status",
+    "status_reason",
+    "input_values",
+    "output_values",
+)
 
 
 class Deployments:
@@ -74,7 +81,7 @@ class Deployments:
             raise StackFault(404, "NotFound", f"Deployment with id {name[:80]} not found")
         return row
 
-    async def _checked(self, db: Connection, call: ApiRequest) -> Row:
+    async def _validated_fields(self, db: Connection, call: ApiRequest) -> Row:
         """Return the validated fields of the request body.
 
         Raises:
@@ -83,7 +90,7 @@ class Deployments:
         fields = {
             name: value
             for name, value in call.body.items()
-            if name in CHANGED and value is not None
+            if name in UPDATABLE_FIELDS and value is not None
         }
         if fields.get("status") and fields["status"] not in STATUSES:
             raise StackFault(400, "ValueError", f"Invalid status {fields['status'][:40]}")
@@ -94,7 +101,9 @@ class Deployments:
                 raise StackFault(404, "NotFound", f"Software config with id {name} not found")
         return fields
 
-    async def _of(self, db: Connection, call: ApiRequest, server_id: str | None) -> list[Row]:
+    async def _server_deployments(
+        self, db: Connection, call: ApiRequest, server_id: str | None
+    ) -> list[Row]:
         conditions = [TABLE.c.project_id == call.identity.project_id]
         if server_id is not None:
             conditions.append(TABLE.c.server_id == server_id)
@@ -105,7 +114,7 @@ class Deployments:
         """List the deployments of the project or of one server."""
         require_own_project(call)
         async with self._database.read() as db:
-            deployment_rows = await self._of(db, call, call.query.get("server_id"))
+            deployment_rows = await self._server_deployments(db, call, call.query.get("server_id"))
         return {
             "software_deployments": [
                 hidden_parameters.deployment(call, _render(row)) for row in deployment_rows
@@ -116,7 +125,7 @@ class Deployments:
         """Return a server's software configs with their input values, for its agent."""
         require_own_project(call)
         async with self._database.read() as db:
-            deployment_rows = await self._of(db, call, call.variables["server_id"])
+            deployment_rows = await self._server_deployments(db, call, call.variables["server_id"])
             configs = await software_deployments.agent_configs(db, deployment_rows)
         return {"metadata": [hidden_parameters.config(call, config) for config in configs]}
 
@@ -127,13 +136,13 @@ class Deployments:
             if name not in call.body:
                 raise StackFault(400, "ValueError", f"{name} is missing")
         async with self._database.write() as db:
-            fields = await self._checked(db, call)
+            fields = await self._validated_fields(db, call)
             fields["server_id"] = call.body["server_id"]
             row = software_deployments.new_row(self._service, call.identity.project_id, **fields)
             same = {"project_id": row["project_id"]}
             await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, **same)
             same["server_id"] = row["server_id"]
-            await software_configs.check_row_limit(db, TABLE, OF_SERVER_MAX, **same)
+            await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, **same)
             await rows.insert(db, TABLE, row)
         return {"software_deployment": _render(row)}
 
@@ -147,7 +156,9 @@ class Deployments:
         """Change a deployment's config or record its result."""
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
-            changes = await self._checked(db, call) | {"updated_us": self._service.now_us()}
+            changes = await self._validated_fields(db, call) | {
+                "updated_us": self._service.now_us()
+            }
             await rows.update(db, TABLE, row["id"], changes)
         return {"software_deployment": _render({**row, **changes})}
 

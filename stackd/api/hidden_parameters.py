@@ -15,34 +15,36 @@ from typing import Any
 from core.api.call import ApiRequest
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd.admin_rights import is_closed
+from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.template import masking
 from stackd.template.definition import hidden_in, secrets_of, without_hidden
 from stackd.template.environment import is_template
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 from stackd.template.masking import HIDDEN
 
 DEFAULTS = {"default", "Default"}
 
 
-def only_reads(call: ApiRequest) -> bool:
+def is_read_only(call: ApiRequest) -> bool:
     """Return True if the caller may not export stacks, which reveals all values."""
     return not call.is_allowed("stacks:export", {"project_id": call.identity.project_id})
 
 
-async def withholds(db: Connection, call: ApiRequest, row: Row) -> bool:
+async def must_withhold(db: Connection, call: ApiRequest, row: Row) -> bool:
     """Return True if hidden parameters must be withheld from the caller.
 
     Current and past hidden parameters count, including those of parent and nested stacks.
     """
-    if not only_reads(call) and not is_closed(row["definition"], call.identity, row["project_id"]):
+    if not is_read_only(call) and not hides_values_from(
+        row["definition"], call.identity, row["project_id"]
+    ):
         return False
-    return await stacks.hides(db, row["root_id"])
+    return await stacks.has_hidden_parameters(db, row["root_id"])
 
 
-def withheld(values: Mapping[str, Any]) -> dict[str, Any]:
+def mask_values(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the same keys with every value masked."""
     return dict.fromkeys(values, HIDDEN)
 
@@ -54,8 +56,8 @@ async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]
     """
     raw_template: dict[str, Any] = row["definition"]["template"]
     if await may_derive_from_hidden(db, call, row):
-        return withheld(raw_template)
-    return without_defaults(raw_template) if only_reads(call) else raw_template
+        return mask_values(raw_template)
+    return without_defaults(raw_template) if is_read_only(call) else raw_template
 
 
 async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
@@ -64,7 +66,7 @@ async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> 
     This applies if another stack supplied them, even if that stack no longer owns it.
     """
     is_given = row["owner_id"] is not None or bool(row["definition"].get("facade"))
-    return is_given and await withholds(db, call, row)
+    return is_given and await must_withhold(db, call, row)
 
 
 def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -95,10 +97,10 @@ def files_without_defaults(files: Mapping[str, str]) -> dict[str, str]:
 def _templates(files: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]:
     for name in filter(is_template, files):
         with contextlib.suppress(TemplateFault):  # The file is guest data, not a template.
-            yield name, loaded(files[name])
+            yield name, load_document(files[name])
 
 
-def hidden_within(definition: Row) -> dict[str, Any]:
+def nested_hidden_defaults(definition: Row) -> dict[str, Any]:
     """Return the `parameter_defaults` that nested templates declare as hidden.
 
     This can be slow for large inputs.
@@ -113,31 +115,31 @@ def hidden_within(definition: Row) -> dict[str, Any]:
     }
 
 
-def lent(definition: Row) -> Row:
+def definition_for_member(definition: Row) -> Row:
     """Return an administrator's stack definition without hidden values.
 
     This includes values hidden by nested templates. It can be slow for large inputs.
     """
-    return without_hidden(definition, hidden_within(definition))
+    return without_hidden(definition, nested_hidden_defaults(definition))
 
 
-def handed_over(exported: Row) -> Row:
+def export_for_member(exported: Row) -> Row:
     """Mask an export or snapshot of an administrator's stack for a member.
 
     This can be slow for large inputs.
     """
-    secrets, within = secrets_of(stacks.load_definition(exported)), hidden_within(exported)
+    secrets, within = secrets_of(stacks.load_definition(exported)), nested_hidden_defaults(exported)
     if not secrets and not within and not hidden_in(exported["template"]):
         return exported
-    resources = _mask_resources(exported["resources"], masking.Texts(secrets))
+    resources = _mask_resources(exported["resources"], masking.SecretMatcher(secrets))
     return {**without_hidden(exported, within), "resources": resources}
 
 
-def _mask_resources(resources: Row, secrets: masking.Texts) -> Row:
+def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:
     return {
         name: {
             **resource,
-            "metadata": withheld(resource["metadata"]),
+            "metadata": mask_values(resource["metadata"]),
             "resource_data": {
                 # See MultipartMime.
                 key: HIDDEN if key == "text" else masking.masked(part, secrets)
@@ -158,14 +160,16 @@ def config(call: ApiRequest, document: Row) -> Row:
 
     Its origin is not tracked, because it can be copied into other configs and outlive its stack.
     """
-    if not only_reads(call):
+    if not is_read_only(call):
         return document
     inputs = [
         config_input
-        | withheld({key: config_input[key] for key in config_input.keys() & {"value", "default"}})
+        | mask_values(
+            {key: config_input[key] for key in config_input.keys() & {"value", "default"}}
+        )
         for config_input in document["inputs"]
     ]
-    options = withheld(document.get("options") or {})
+    options = mask_values(document.get("options") or {})
     return {**document, "config": HIDDEN, "inputs": inputs, "options": options}
 
 
@@ -174,9 +178,9 @@ def deployment(call: ApiRequest, document: Row) -> Row:
 
     Outputs and failure reasons are masked too, because the agent may echo its inputs.
     """
-    if not only_reads(call):
+    if not is_read_only(call):
         return document
-    values = {name: withheld(document[name]) for name in ("input_values", "output_values")}
+    values = {name: mask_values(document[name]) for name in ("input_values", "output_values")}
     return (
         document
         | values

@@ -49,7 +49,7 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
         row = await rows.fetch_one(db, sa.select(table).where(visible, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row
     if row is None:
-        raise stacks.absent(name if stack_id is None else f"{name}/{stack_id}")
+        raise stacks.not_found(name if stack_id is None else f"{name}/{stack_id}")
     if row["project_id"] != project_id:
         # Policy and borrowed rights depend on the stack's project, not on the one in the URL.
         call.variables["project_id"] = row["project_id"]

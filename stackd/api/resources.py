@@ -17,28 +17,28 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.fair_lock import ASKER
 from core.sql.rows import Row
-from stackd.admin_rights import admins_of, givers
+from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import check_not_in_progress
-from stackd.api.stack_routing import ONE, limit_nesting
+from stackd.api.stack_routing import STACK_PATH, limit_nesting
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
 from stackd.resources import wait_conditions
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import kind_of
+from stackd.resources.registry import resource_type_of
 from stackd.resources.server_properties import AGENT
 from stackd.service import Service
 
-ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
-ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
+STACK_ACTIONS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
+ACTIONS = (*STACK_ACTIONS, "cancel_update", "cancel_without_rollback")
 EVENTS_LISTED_MAX = 5000  # Per response. Clients use a marker to fetch more.
-OF_RESOURCES = {  # List filter name -> column name.
+RESOURCE_FILTERS = {  # List filter name -> column name.
     **{name: name for name in ("name", "type", "status", "action", "id")},
     "physical_resource_id": "physical_id",
 }
-OF_EVENTS = {
+EVENT_FILTERS = {
     **{name: name for name in ("resource_name", "resource_type")},
     **{f"resource_{name}": name for name in ("action", "status")},
 }
@@ -53,9 +53,9 @@ class Resources:
 
     def routes(self) -> list[Route]:
         """Return the resource, signal, event and action routes."""
-        item_path = f"{ONE}/resources/{{resource_name}}"
+        item_path = f"{STACK_PATH}/resources/{{resource_name}}"
         return [
-            Route("GET", f"{ONE}/resources", "resource:index", limit_nesting(self.index)),
+            Route("GET", f"{STACK_PATH}/resources", "resource:index", limit_nesting(self.index)),
             Route("GET", item_path, "resource:show", self.show),
             Route("GET", f"{item_path}/metadata", "resource:metadata", self.metadata),
             Route("PATCH", item_path, "resource:mark_unhealthy", self.mark, 200, any_object),
@@ -65,10 +65,10 @@ class Resources:
                 for method in ("POST", "PUT")
             ),
             Route("GET", "/signal/{resource_id}/{secret}", PUBLIC, self.read, 200),
-            Route("GET", f"{ONE}/events", "events:index", self.events),
+            Route("GET", f"{STACK_PATH}/events", "events:index", self.events),
             Route("GET", f"{item_path}/events", "events:index", self.events),
             Route("GET", f"{item_path}/events/{{event_id}}", "events:show", self.event),
-            Route("POST", f"{ONE}/actions", "actions:action", self.act, 200, any_object),
+            Route("POST", f"{STACK_PATH}/actions", "actions:action", self.act, 200, any_object),
         ]
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
@@ -76,16 +76,18 @@ class Resources:
         depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            owned_resources = await self._within(db, row, depth)
+            owned_resources = await self._with_nested(db, row, depth)
             parents = await _parent_resources(db, row)
-            if call.query.flag("with_detail") and await hidden_parameters.withholds(db, call, row):
+            if call.query.flag("with_detail") and await hidden_parameters.must_withhold(
+                db, call, row
+            ):
                 owned_resources = [
                     (owner, _without_values(resource)) for owner, resource in owned_resources
                 ]
-        valid_filters = {*OF_RESOURCES, "nested_depth", "with_detail"}
+        valid_filters = {*RESOURCE_FILTERS, "nested_depth", "with_detail"}
         if others := sorted({name for name, _ in call.query.fields} - valid_filters):
             raise bad_request(f"Invalid filter parameters {others!r:.200}")
-        filters = _filters(call, OF_RESOURCES)
+        filters = _filters(call, RESOURCE_FILTERS)
         detail = call.query.flag("with_detail")
         users = defaultdict[tuple[str, str], set[str]](set)
         for owner, resource in owned_resources:
@@ -101,7 +103,7 @@ class Resources:
             ]
         }
 
-    async def _within(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
+    async def _with_nested(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
         owned_resources = [
             (row, resource) for resource in _visible(await stacks.resources_of(db, row["id"]))
         ]
@@ -111,7 +113,7 @@ class Resources:
             )
             for nested_stack in inner:
                 if not nested_stack["deleted_us"]:
-                    owned_resources += await self._within(db, nested_stack, depth - 1)
+                    owned_resources += await self._with_nested(db, nested_stack, depth - 1)
         return owned_resources
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
@@ -130,7 +132,7 @@ class Resources:
             owner, row = await self._load_addressed(db, call)
             resource_rows = await stacks.resources_of(db, owner["id"])
             parents = await _parent_resources(db, owner)
-            if await hidden_parameters.withholds(db, call, owner):
+            if await hidden_parameters.must_withhold(db, call, owner):
                 row = _without_values(row)
         document = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
         document["required_by"] = sorted(
@@ -148,14 +150,16 @@ class Resources:
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
                 task = ResourceContext(self._service, owner, row, row["properties"])
-                resource_metadata = await kind_of(row["resolved_type"], row["name"]).read(db, task)
+                resource_metadata = await resource_type_of(row["resolved_type"], row["name"]).read(
+                    db, task
+                )
                 resource_metadata["deployments"] = [
                     hidden_parameters.config(call, config)
                     for config in resource_metadata["deployments"]
                 ]
-            is_withheld = await hidden_parameters.withholds(db, call, owner)
+            is_withheld = await hidden_parameters.must_withhold(db, call, owner)
         return {
-            "metadata": hidden_parameters.withheld(resource_metadata)
+            "metadata": hidden_parameters.mask_values(resource_metadata)
             if is_withheld
             else resource_metadata
         }
@@ -170,8 +174,10 @@ class Resources:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
                 )
-            is_admins = kind_of(row["resolved_type"], row["name"]).for_admins and admins_of(owner)
-            if is_admins and not givers(call.identity, owner["project_id"]):
+            is_admins = resource_type_of(
+                row["resolved_type"], row["name"]
+            ).admin_only and admins_of(owner)
+            if is_admins and not contributing_admins(call.identity, owner["project_id"]):
                 text = (
                     f"{row['name']} can only be marked by an administrator, because marking "
                     "causes its replacement"
@@ -185,7 +191,7 @@ class Resources:
             columns: Row = {"action": stacks.CHECK, "status": status, "reason": reason}
             columns["data"] = {**row["data"], "marked": is_bad}
             await rows.update(db, stacks.RESOURCES, row["id"], columns)
-            await stacks.note(db, self._service, owner, {**row, **columns})
+            await stacks.record_event(db, self._service, owner, {**row, **columns})
 
     async def signal(self, call: ApiRequest) -> None:
         """Send a signal to a resource, or clear its hook, for an authenticated caller."""
@@ -198,13 +204,13 @@ class Resources:
                 for target in [
                     retired for retired in paused if retired["data"]["hook"][0] == hook
                 ] or [row]:
-                    await self._clear(db, owner, target, hook)
+                    await self._clear_hook(db, owner, target, hook)
             return
         async with self._database.read() as db:
             _, row = await self._load_addressed(db, call)
         await self._deliver_signal(row, payload)
 
-    async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
+    async def _clear_hook(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
         """Clear a hook so that the paused action continues. Raises Fault 400 if it is not set."""
         pending_hook = row["data"].get("hook")
         if not pending_hook or pending_hook[0] != hook:
@@ -215,10 +221,10 @@ class Resources:
             db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": pending_hook}}
         )
         event_row = {**row, "reason": f"Hook {hook} is cleared"}
-        await stacks.note(db, self._service, owner, event_row)
+        await stacks.record_event(db, self._service, owner, event_row)
         await stacks.wake_worker(db, self._service, owner["root_id"])
 
-    async def _known(self, call: ApiRequest) -> Row:
+    async def _load_by_secret(self, call: ApiRequest) -> Row:
         """Return the resource whose ID and secret are in the signal URL. Raises Fault 404."""
         # The caller is unauthenticated, so this must not block writers.
         async with self._database.read() as db:
@@ -227,23 +233,23 @@ class Resources:
             home = home.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
             # Queue the guest's request under its own project.
             ASKER.set(str((await db.execute(home)).scalar()))
-        if row is None or not wait_conditions.knows(row, call.variables["secret"]):
+        if row is None or not wait_conditions.secret_matches(row, call.variables["secret"]):
             text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
             raise StackFault(404, "EntityNotFound", text)
         return row
 
     async def read(self, call: ApiRequest) -> dict[str, Any]:
         """Return a guest's instructions, authorized by the secret in the URL."""
-        row = await self._known(call)
+        row = await self._load_by_secret(call)
         async with self._database.read() as db:
             owner = await stacks.get(db, row["stack_id"])
             task = ResourceContext(self._service, owner, row, row["properties"])
-            return await kind_of(row["resolved_type"], row["name"]).read(db, task)
+            return await resource_type_of(row["resolved_type"], row["name"]).read(db, task)
 
     async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
         payload = _signal_data(call)
-        await self._deliver_signal(await self._known(call), payload)
+        await self._deliver_signal(await self._load_by_secret(call), payload)
 
     async def _deliver_signal(self, resource: Row, payload: Row) -> None:
         """Deliver a signal, masking hidden values in its event text.
@@ -255,7 +261,7 @@ class Resources:
         """
         async with self._database.read() as db:
             owner = await stacks.get(db, resource["stack_id"])
-        _, reason = kind_of(resource["resolved_type"], resource["name"]).handle_signal(
+        _, reason = resource_type_of(resource["resolved_type"], resource["name"]).handle_signal(
             resource["data"], payload
         )
         masked_reason = await self._service.offload(stacks.without_hidden, owner, reason)
@@ -273,7 +279,7 @@ class Resources:
         A non-empty `instead` replaces the event's reason. Raises Fault 400 for an invalid signal.
         """
         owner = await stacks.get(db, row["stack_id"])
-        kind = kind_of(row["resolved_type"], row["name"])
+        kind = resource_type_of(row["resolved_type"], row["name"])
         data, reason = kind.handle_signal(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
         await kind.apply_signal(
@@ -285,7 +291,7 @@ class Resources:
             "status": stacks.COMPLETE,
             "reason": instead or reason,
         }
-        await stacks.note(db, self._service, owner, event_row)
+        await stacks.record_event(db, self._service, owner, event_row)
         await stacks.wake_worker(db, self._service, owner["root_id"])
 
     async def events(self, call: ApiRequest) -> dict[str, Any]:
@@ -297,7 +303,8 @@ class Resources:
         limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
         order, descending = _order(call, is_nested=bool(depth))
         conditions: list[sa.ColumnElement[bool]] = [
-            event_columns[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()
+            event_columns[name].in_(values)
+            for name, values in _filters(call, EVENT_FILTERS).items()
         ]
         if "resource_name" in call.variables:
             conditions.append(event_columns.resource_name == call.variables["resource_name"])
@@ -356,11 +363,13 @@ class Resources:
             raise bad_request(f"Invalid action {action[:40]} specified")
         async with self._database.write() as db:
             row = await find_stack(db, call)
-            if action in ROUNDS:
-                columns = self._round(row, ROUNDS[action])
+            if action in STACK_ACTIONS:
+                columns = self._action_columns(row, STACK_ACTIONS[action])
             else:
-                columns = _cancelled(row, goes_back=action == "cancel_update")
-                if "definition" in columns and not givers(call.identity, row["project_id"]):
+                columns = _cancel_columns(row, goes_back=action == "cancel_update")
+                if "definition" in columns and not contributing_admins(
+                    call.identity, row["project_id"]
+                ):
                     columns["definition"] = {**columns["definition"], "admins": ()}
                 await self._stop(db, row, columns)
             if columns:
@@ -379,14 +388,14 @@ class Resources:
         else:
             await self._stop_removals(db, row["id"])
         # Otherwise, nested stacks would continue the action.
-        await stacks.break_off(db, self._service, row["id"])
+        await stacks.interrupt(db, self._service, row["id"])
 
     async def _stop_removals(self, db: Connection, stack_id: str) -> None:
         """Stop waiting for nested stack and guest deletions, so the next delete retries.
 
         Deletions already started in other services continue regardless.
         """
-        ended = {"status": stacks.FAILED, "reason": stacks.BROKEN_OFF}
+        ended = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
         resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
         going = (
             resource_columns.action == stacks.DELETE,
@@ -398,7 +407,7 @@ class Resources:
         for resource in await rows.fetch_all(db, deleting):
             its = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
             inner = await rows.fetch_one(db, stacks.TABLE.select().where(*its))
-            if kind_of(resource["resolved_type"], resource["name"]).only_waits and not (
+            if resource_type_of(resource["resolved_type"], resource["name"]).only_waits and not (
                 inner and inner["deleted_us"]
             ):
                 await rows.update(db, stacks.RESOURCES, resource["id"], ended)
@@ -406,9 +415,9 @@ class Resources:
                 await stacks.change(
                     db, self._service, inner, **ended, revision=inner["revision"] + 1
                 )
-                await stacks.break_off(db, self._service, inner["id"])
+                await stacks.interrupt(db, self._service, inner["id"])
 
-    def _round(self, row: Row, action: str) -> Row:
+    def _action_columns(self, row: Row, action: str) -> Row:
         """Return the column changes that start a suspend, resume or check.
 
         The result is empty if the suspend or resume is already complete.
@@ -468,7 +477,7 @@ async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
 
 
 def _without_values(row: Row) -> Row:
-    return {**row, "attributes": hidden_parameters.withheld(row["attributes"])}
+    return {**row, "attributes": hidden_parameters.mask_values(row["attributes"])}
 
 
 def _number(call: ApiRequest, name: str, usual: int, most: int) -> int:
@@ -503,7 +512,7 @@ def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str
     return values_by_column
 
 
-def _cancelled(row: Row, *, goes_back: bool) -> Row:
+def _cancel_columns(row: Row, *, goes_back: bool) -> Row:
     """Return the column changes for a cancelled stack action.
 
     Raises:

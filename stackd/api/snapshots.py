@@ -11,12 +11,12 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd import abandon_adopt, restore
-from stackd.admin_rights import givers, is_closed
+from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import change_owner, check_not_in_progress, check_rights
-from stackd.api.stack_routing import ONE, limit_nesting
-from stackd.api.stacks import checked
+from stackd.api.stack_routing import STACK_PATH, limit_nesting
+from stackd.api.stacks import validate_stack
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.db import snapshots, stacks
@@ -29,7 +29,7 @@ from stackd.service import Service
 REQUEST_BODY = ObjectSchema({"name": nullable(text(0, 255))})
 # Types that snapshots do not support. The first two have no property for their own image or backup.
 # The template of the last may have changed by the time of a restore.
-NOT_KEPT = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
+UNSUPPORTED_TYPES = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
 
 
 class Snapshots:
@@ -41,7 +41,7 @@ class Snapshots:
 
     def routes(self) -> list[Route]:
         """Return the snapshot routes."""
-        top, item_path = f"{ONE}/snapshots", f"{ONE}/snapshots/{{snapshot_id}}"
+        top, item_path = f"{STACK_PATH}/snapshots", f"{STACK_PATH}/snapshots/{{snapshot_id}}"
         return [
             Route("GET", top, "stacks:list_snapshots", self.index),
             Route("POST", top, "stacks:snapshot", self.create, 200, REQUEST_BODY),
@@ -75,8 +75,10 @@ class Snapshots:
         """Return one snapshot with its data."""
         async with self._database.read() as db:
             stack, row = await self._load_addressed(db, call)
-        if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
-            member_data = await self._service.offload(hidden_parameters.handed_over, row["data"])
+        if row["data"] and hides_values_from(row["data"], call.identity, stack["project_id"]):
+            member_data = await self._service.offload(
+                hidden_parameters.export_for_member, row["data"]
+            )
             row["data"] = await self._service.offload(
                 masked, {"definition": row["data"]}, member_data
             )
@@ -107,9 +109,9 @@ class Snapshots:
             stack, row = await self._load_addressed(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still in progress.")
-            if row["id"] == restore.of(stack["previous_definition"]).get("id"):
+            if row["id"] == restore.order_of(stack["previous_definition"]).get("id"):
                 check_not_in_progress(stack)  # A rollback may still need this snapshot.
-            if row["id"] == restore.of(stack["definition"]).get("id"):
+            if row["id"] == restore.order_of(stack["definition"]).get("id"):
                 check_not_in_progress(stack)
                 await rollback.restore_replaced(
                     db, stack["id"], lambda new, _: restore.is_unready(new)
@@ -124,13 +126,17 @@ class Snapshots:
             stack, row = await self._load_addressed(db, call)
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
-        admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
-        definition = {name: row["data"][name] for name in abandon_adopt.PARTS}
+        admins = contributing_admins(
+            call.identity, stack["project_id"], row["data"].get("admins", ())
+        )
+        definition = {name: row["data"][name] for name in abandon_adopt.DEFINITION_FIELDS}
         definition |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         definition |= {"admins": admins, "region": self._service.region}
         definition["restoring"] = restore.order(row, self._service.new_id())
         try:
-            await self._service.offload(checked, self._service, {**stack, "definition": definition})
+            await self._service.offload(
+                validate_stack, self._service, {**stack, "definition": definition}
+            )
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:
@@ -153,8 +159,8 @@ async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     text_ = ""
     if is_amazon(stack["definition"]["template"]):
         text_ = "Snapshots of stacks with CloudFormation templates are not supported"
-    for resource in await snapshots.all_in(db, stack["id"]):
-        if resource["resolved_type"].startswith(NOT_KEPT):
+    for resource in await snapshots.tree_resources(db, stack["id"]):
+        if resource["resolved_type"].startswith(UNSUPPORTED_TYPES):
             text_ = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
         if resource["resolved_type"] == "OS::Nova::Server" and creates_volumes(
             resource["properties"]
@@ -172,6 +178,8 @@ def render_snapshot(row: Row) -> Row:
     document = {name: row[name] for name in ("id", "name", "status", "data")}
     document["creation_time"] = time_text(row["created_us"])
     data = {
-        name: value for name, value in (row["data"] or {}).items() if name not in snapshots.GIVEN
+        name: value
+        for name, value in (row["data"] or {}).items()
+        if name not in snapshots.PROVENANCE_FIELDS
     }
     return {**document, "status_reason": row["reason"], "data": data or None}

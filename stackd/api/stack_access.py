@@ -7,7 +7,7 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd.admin_rights import is_closed
+from stackd.admin_rights import hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.db import stacks
 from stackd.fault import (
@@ -24,13 +24,13 @@ CHANGES = (stacks.CREATE, stacks.UPDATE)
 
 def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
     """Return a stack export, masked if the stack hides values from the caller."""
-    is_whole = not is_closed(row["definition"], call.identity, row["project_id"])
-    return exported if is_whole else view.masked(row, hidden_parameters.handed_over(exported))
+    is_whole = not hides_values_from(row["definition"], call.identity, row["project_id"])
+    return exported if is_whole else view.masked(row, hidden_parameters.export_for_member(exported))
 
 
 def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
     """Return a 400 error for a stack update, with hidden values masked for the caller."""
-    is_hidden = is_closed(row["definition"], call.identity, row["project_id"])
+    is_hidden = hides_values_from(row["definition"], call.identity, row["project_id"])
     secrets = secrets_of(stacks.load_definition(row["definition"])) if is_hidden else ()
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
@@ -88,7 +88,7 @@ async def new_owner_columns(service: Service, db: Connection, call: ApiRequest, 
 def check_not_in_progress(row: Row) -> None:
     """Raise Fault 409 if an action is in progress, or 404 if the stack is deleted."""
     if row["deleted_us"]:
-        raise stacks.absent(row["id"])
+        raise stacks.not_found(row["id"])
     if row["status"] == stacks.IN_PROGRESS:
         text_ = f"Stack {row['name']} already has an action ({row['action']}) in progress."
         raise StackFault(409, "ActionInProgress", text_)

@@ -12,21 +12,21 @@ from core.sql.rows import Row
 from stackd.db import stacks
 
 LIST_MAX = 1000
-SORTED = {
+SORT_COLUMNS = {
     **dict.fromkeys(("updated_at", "updated_time"), "updated_us"),
     **dict.fromkeys(("stack_name", "name"), "name"),
     **dict.fromkeys(("stack_status", "status"), "status"),
 }
 
 
-EXACT = {
+EXACT_FILTERS = {
     "id": "id",
     "name": "name",
     "stack_name": "name",
     "action": "action",
     "owner_id": "owner_id",
 }
-EXACT |= {"tenant": "project_id", "username": "user_name"}
+EXACT_FILTERS |= {"tenant": "project_id", "username": "user_name"}
 
 
 def list_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
@@ -39,7 +39,7 @@ def list_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         conditions.append(table.c.deleted_us == 0)
     if not query.flag("show_nested") and "owner_id" not in query:
         conditions.append(table.c.owner_id.is_(None))
-    for field, column in EXACT.items():
+    for field, column in EXACT_FILTERS.items():
         if values := [value for name, value in query.fields if name == field]:
             conditions.append(table.c[column].in_(values))
     if values := [value for name, value in query.fields if name in {"status", "stack_status"}]:
@@ -51,7 +51,7 @@ def list_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
 def list_order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
     """Return the SQL sort order for a stack list request."""
     table = stacks.TABLE
-    by = table.c[SORTED.get(call.query.get("sort_keys") or "", "created_us")]
+    by = table.c[SORT_COLUMNS.get(call.query.get("sort_keys") or "", "created_us")]
     return by if call.query.get("sort_dir") == "asc" else by.desc(), table.c.id
 
 

@@ -12,8 +12,8 @@ from stackd.fault import (
 )
 
 T = TypeVar("T")
-TOP = "/v1/{project_id}/stacks"
-ONE = TOP + "/{stack_name}/{stack_id}"
+STACKS_PATH = "/v1/{project_id}/stacks"
+STACK_PATH = STACKS_PATH + "/{stack_name}/{stack_id}"
 BODY_BYTES_MAX = 4 << 20  # A template with all of its files.
 
 

@@ -22,7 +22,7 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 from stackd import abandon_adopt, custom_constraints, quota, restore, sources
-from stackd.admin_rights import givers, is_closed
+from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
 from stackd.api.lookup import find_stack, require_own_project, stack_owner
@@ -36,7 +36,14 @@ from stackd.api.stack_access import (
     visible_export,
 )
 from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
-from stackd.api.stack_routing import BODY_BYTES_MAX, BY_NAME, ONE, TOP, limit_nesting, rule_of
+from stackd.api.stack_routing import (
+    BODY_BYTES_MAX,
+    BY_NAME,
+    STACK_PATH,
+    STACKS_PATH,
+    limit_nesting,
+    rule_of,
+)
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     StackFault,
@@ -54,12 +61,12 @@ from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
 from stackd.validation.nested import check_all
-from stackd.validation.outline import NOBODY, ResourceBudget, outline
+from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
-GIVEN = ObjectSchema(
+REQUEST_BODY = ObjectSchema(
     {
         "stack_name": text(1, 255),
         "timeout_mins": nullable(integer(1, TIMEOUT_MIN_MAX)),
@@ -74,13 +81,13 @@ SOURCES = {
     "environment",
     "environment_files",
 }
-NOTHING = stacks.Outputs({}, {})
+NO_OUTPUTS = stacks.Outputs({}, {})
 
 
 class _Change(NamedTuple):
     """Result of an update request: the definition to store and the stack's exports."""
 
-    wanted: Row
+    definition: Row
     exported: dict[str, Any]
 
 
@@ -95,7 +102,7 @@ class Stacks:
         """Return the stack routes."""
 
         def route(method: str, path: str, rule: str, handler: Any, success: int = 200) -> Route:
-            body = GIVEN if method in {"POST", "PUT", "PATCH"} else None
+            body = REQUEST_BODY if method in {"POST", "PUT", "PATCH"} else None
             return Route(
                 method,
                 path,
@@ -107,37 +114,41 @@ class Stacks:
             )
 
         looked_up = [
-            Route(method, f"{TOP}/{{stack_name}}{more}", rule_of(method), self.lead, 302)
+            Route(
+                method, f"{STACKS_PATH}/{{stack_name}}{more}", rule_of(method), self.redirect, 302
+            )
             for more, methods in BY_NAME.items()
             for method in methods.split()
         ]
         return [
-            route("GET", TOP, "index", self.index),
-            route("POST", TOP, "create", self.create, 201),
-            route("GET", f"{TOP}/detail", "detail", self.index),
-            route("POST", f"{TOP}/preview", "preview", self.preview),
+            route("GET", STACKS_PATH, "index", self.index),
+            route("POST", STACKS_PATH, "create", self.create, 201),
+            route("GET", f"{STACKS_PATH}/detail", "detail", self.index),
+            route("POST", f"{STACKS_PATH}/preview", "preview", self.preview),
             *looked_up,
-            route("GET", ONE, "show", self.show),
-            route("PUT", ONE, "update", self.update, 202),
-            route("PATCH", ONE, "update_patch", self.update, 202),
-            route("PUT", f"{ONE}/preview", "preview_update", self.preview_update),
-            route("PATCH", f"{ONE}/preview", "preview_update", self.preview_update),
-            route("DELETE", ONE, "delete", self.delete, 204),
-            route("DELETE", f"{ONE}/abandon", "abandon", self.abandon),
-            route("GET", f"{ONE}/export", "export", self.export),
-            route("GET", f"{ONE}/template", "template", self.template),
-            route("GET", f"{ONE}/environment", "environment", self.environment),
-            route("GET", f"{ONE}/files", "files", self.files),
-            route("GET", f"{ONE}/outputs", "list_outputs", self.outputs),
-            route("GET", f"{ONE}/outputs/{{output_key}}", "show_output", self.output),
+            route("GET", STACK_PATH, "show", self.show),
+            route("PUT", STACK_PATH, "update", self.update, 202),
+            route("PATCH", STACK_PATH, "update_patch", self.update, 202),
+            route("PUT", f"{STACK_PATH}/preview", "preview_update", self.preview_update),
+            route("PATCH", f"{STACK_PATH}/preview", "preview_update", self.preview_update),
+            route("DELETE", STACK_PATH, "delete", self.delete, 204),
+            route("DELETE", f"{STACK_PATH}/abandon", "abandon", self.abandon),
+            route("GET", f"{STACK_PATH}/export", "export", self.export),
+            route("GET", f"{STACK_PATH}/template", "template", self.template),
+            route("GET", f"{STACK_PATH}/environment", "environment", self.environment),
+            route("GET", f"{STACK_PATH}/files", "files", self.files),
+            route("GET", f"{STACK_PATH}/outputs", "list_outputs", self.outputs),
+            route("GET", f"{STACK_PATH}/outputs/{{output_key}}", "show_output", self.output),
         ]
 
-    async def lead(self, call: ApiRequest) -> ApiResponse:
+    async def redirect(self, call: ApiRequest) -> ApiResponse:
         """Redirect to the same path with the stack ID added."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
         parts = {name: quote(value, safe="") for name, value in call.variables.items()}
-        more = call.route.path.removeprefix(f"{TOP}/{{stack_name}}").strip("/").format(**parts)
+        more = (
+            call.route.path.removeprefix(f"{STACKS_PATH}/{{stack_name}}").strip("/").format(**parts)
+        )
         query = f"?{call.request.query}" if call.request.query else ""
         where = view.url(call, row, *([more] if more else [])) + query
         return ApiResponse(None, 302, (("Location", where),))
@@ -153,7 +164,7 @@ class Stacks:
             candidates = await rows.fetch_all(db, statement.order_by(*list_order(call)))
             names = [row["id"] for row in candidates if has_tags(call, row)]
             page = list_page(call, names)
-            page_statement = view.BRIEF.where(table.c.id.in_(page))
+            page_statement = view.SELECT_SUMMARY.where(table.c.id.in_(page))
             rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
         response: dict[str, Any] = {
             "stacks": [view.render_summary(call, rows_by_id[name]) for name in page]
@@ -163,10 +174,12 @@ class Stacks:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Validate and store a new stack, then start creating or adopting it."""
         try:
-            body, adopted_resources = await self._service.offload(abandon_adopt.received, call.body)
+            body, adopted_resources = await self._service.offload(
+                abandon_adopt.merge_adopt_data, call.body
+            )
         except TemplateFault as error:
             raise invalid(error) from None
-        row, _ = await self._asked(call, body)
+        row, _ = await self._new_stack(call, body)
         if call.body.get("adopt_stack_data"):
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
@@ -176,7 +189,7 @@ class Stacks:
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
-    async def _wanted(
+    async def _requested_definition(
         self, call: ApiRequest, body: Row, former: StackDefinition | None = None
     ) -> StackDefinition:
         """Build the stack definition from a request, including the available imports.
@@ -195,8 +208,8 @@ class Stacks:
         # The CloudFormation API passes on the administrators that supplied the input.
         if "admins" in body:
             parts.append(body["admins"] or ())
-        admins = givers(call.identity, call.variables["project_id"], *parts)
-        hiders = givers(call.identity, call.variables["project_id"])
+        admins = contributing_admins(call.identity, call.variables["project_id"], *parts)
+        hiders = contributing_admins(call.identity, call.variables["project_id"])
         # The author of a change set supplied its values.
         hiders = hiders or tuple(body.get("hiders") or ())
         if former is not None:
@@ -204,18 +217,22 @@ class Stacks:
             definition = msgspec.structs.replace(definition, secrets=former.secrets)
         return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
 
-    async def _noted(
+    async def _definition_to_store(
         self, call: ApiRequest, definition: StackDefinition, design: ResolvedTemplate
     ) -> Row:
         """Return the definition to store. Authors of imported values count as contributors."""
-        stored: Row = await self._service.offload(noted, definition, design)
+        stored: Row = await self._service.offload(stored_definition, definition, design)
         if stored["admins"] and stored["imports"]:
             project_id = call.variables["project_id"]
-            parts = await exports.givers_of(self._service, project_id, list(stored["imports"]))
-            stored["admins"] = givers(call.identity, project_id, stored["admins"], *parts)
+            parts = await exports.contributors_of(
+                self._service, project_id, list(stored["imports"])
+            )
+            stored["admins"] = contributing_admins(
+                call.identity, project_id, stored["admins"], *parts
+            )
         return stored
 
-    async def _asked(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
+    async def _new_stack(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
         check_rights(call)
@@ -238,26 +255,26 @@ class Stacks:
             tags=_tags(body.get("tags")),
         )
         try:
-            definition = await self._wanted(call, body)
+            definition = await self._requested_definition(call, body)
             row["definition"] = msgspec.to_builtins(definition)
-            design = await self._service.offload(checked, self._service, row)
+            design = await self._service.offload(validate_stack, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), design
             )
-            row["definition"] = await self._noted(call, definition, design)
+            row["definition"] = await self._definition_to_store(call, definition, design)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, design
 
     async def preview(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack and resources that a create request would produce."""
-        row, design = await self._asked(call, call.body)
+        row, design = await self._new_stack(call, call.body)
         try:
             resource_previews = await self._service.offload(outline, self._service, row, design)
         except TemplateFault as error:
             raise invalid(error) from None
         document = await self._service.offload(
-            view.full, call, {**row, "id": NOBODY}, design, NOTHING
+            view.render_stack, call, {**row, "id": PLACEHOLDER_ID}, design, NO_OUTPUTS
         )
         secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
         resource_previews = await self._service.offload(
@@ -267,41 +284,46 @@ class Stacks:
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a stack with its parameters and outputs."""
-        row, is_withheld = await self._given(call)
-        design = await self._service.offload(view.designed, row)
-        stack_outputs = NOTHING
+        row, is_withheld = await self._load_for_caller(call)
+        design = await self._service.offload(view.resolve_or_none, row)
+        stack_outputs = NO_OUTPUTS
         if design is not None and not row["deleted_us"]:
             stack_outputs = await self._outputs(call, row, design)
-        document = await self._service.offload(view.full, call, row, design, stack_outputs)
+        document = await self._service.offload(view.render_stack, call, row, design, stack_outputs)
         if is_withheld and design is not None:
-            document["parameters"] |= hidden_parameters.withheld(design.parameters)
+            document["parameters"] |= hidden_parameters.mask_values(design.parameters)
         return {"stack": document}
 
-    async def _changed(self, call: ApiRequest, row: Row, resource_rows: list[Row]) -> _Change:
+    async def _requested_change(
+        self, call: ApiRequest, row: Row, resource_rows: list[Row]
+    ) -> _Change:
         """Validate an update request and return the resulting change. Raises Fault 400."""
-        stacks.check_outermost(row)
+        stacks.require_root_stack(row)
         body = call.body
         stored = row["definition"]
-        if SOURCES & body.keys() and is_closed(stored, call.identity, row["project_id"]):
+        if SOURCES & body.keys() and hides_values_from(stored, call.identity, row["project_id"]):
             # A member's template could output the hidden values.
             stored = await self._service.offload(
-                view.masked, row, await self._service.offload(hidden_parameters.lent, stored)
+                view.masked,
+                row,
+                await self._service.offload(hidden_parameters.definition_for_member, stored),
             )
         former = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
-            requested = await self._wanted(call, body, former if patch else None)
+            requested = await self._requested_definition(call, body, former if patch else None)
             is_same = all(
-                getattr(requested, part) == getattr(former, part) for part in abandon_adopt.PARTS
+                getattr(requested, part) == getattr(former, part)
+                for part in abandon_adopt.DEFINITION_FIELDS
             )
             # An update that changes nothing else resumes a failed restore.
             left = row["definition"] if patch and is_same else restore.stopped(row["definition"])
-            requested = msgspec.structs.replace(requested, restoring=restore.of(left))
+            requested = msgspec.structs.replace(requested, restoring=restore.order_of(left))
             updated_row = {**row, "definition": msgspec.to_builtins(requested)}
-            design = await self._service.offload(checked, self._service, updated_row)
-            if (before := await self._service.offload(view.designed, row)) is not None:
+            design = await self._service.offload(validate_stack, self._service, updated_row)
+            if (before := await self._service.offload(view.resolve_or_none, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
             task = ResourceContext(
                 self._service,
@@ -314,7 +336,7 @@ class Stacks:
             # Called only to raise on unsupported changes.
             await self._service.offload(preview.changes, design, resource_rows)
             exported = await self._service.offload(design.exported)
-            return _Change(await self._noted(call, requested, design), exported)
+            return _Change(await self._definition_to_store(call, requested, design), exported)
         except TemplateFault as error:
             raise await self._service.offload(masked_error, call, row, error) from None
 
@@ -330,16 +352,16 @@ class Stacks:
             row = await find_stack(db, call)
             resource_rows = await stacks.resources_of(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
-            is_withheld = await hidden_parameters.withholds(db, call, row)
+            is_withheld = await hidden_parameters.must_withhold(db, call, row)
         if row["deleted_us"]:
-            raise stacks.absent(row["id"])
-        change = await self._changed(call, row, resource_rows)
+            raise stacks.not_found(row["id"])
+        change = await self._requested_change(call, row, resource_rows)
         try:
             updated_row = {
                 **row,
                 **owner_columns,
                 "action": stacks.UPDATE,
-                "definition": change.wanted,
+                "definition": change.definition,
             }
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
@@ -353,7 +375,7 @@ class Stacks:
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
             if "properties" in entry:
-                entry["properties"] = hidden_parameters.withheld(entry["properties"])
+                entry["properties"] = hidden_parameters.mask_values(entry["properties"])
         return {"resource_changes": resource_changes}
 
     async def update(self, call: ApiRequest) -> ApiResponse:
@@ -364,9 +386,14 @@ class Stacks:
             check_change(row)
             resource_rows = await stacks.resources_of(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
-        change = await self._changed(call, row, resource_rows)
+        change = await self._requested_change(call, row, resource_rows)
         try:
-            updated = {**row, **owner_columns, "action": stacks.UPDATE, "definition": change.wanted}
+            updated = {
+                **row,
+                **owner_columns,
+                "action": stacks.UPDATE,
+                "definition": change.definition,
+            }
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
             raise await self._service.offload(masked_error, call, row, error) from None
@@ -378,7 +405,7 @@ class Stacks:
                 if is_changed and row["previous_definition"]
                 else row["definition"]
             )
-            is_other = restore.of(row["definition"]) != restore.of(before["definition"])
+            is_other = restore.order_of(row["definition"]) != restore.order_of(before["definition"])
             if row["revision"] != before["revision"] or is_other:
                 raise StackFault(
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
@@ -389,7 +416,7 @@ class Stacks:
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
-                "definition": change.wanted,
+                "definition": change.definition,
                 "previous_definition": None if is_new else restore.stopped(former),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
@@ -404,7 +431,7 @@ class Stacks:
                 columns["timeout_min"] = body["timeout_mins"]
             if body.get("disable_rollback") is not None:
                 columns["disable_rollback"] = body["disable_rollback"]
-            grown_bytes = quota.size_of(change.wanted) - row["summary"].get("bytes", 0)
+            grown_bytes = quota.size_of(change.definition) - row["summary"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
             await change_owner(self._service, db, call, row)
@@ -419,7 +446,7 @@ class Stacks:
         async with self._database.write() as db:
             row = await find_stack(db, call)
             if row["deleted_us"]:
-                raise stacks.absent(row["id"])
+                raise stacks.not_found(row["id"])
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
                 return
             await exports.check_free(db, row)
@@ -429,7 +456,7 @@ class Stacks:
                 "reason": "Stack DELETE started",
             }
             columns |= {"started_us": self._service.now_us(), "revision": row["revision"] + 1}
-            removers = givers(call.identity, row["project_id"])
+            removers = contributing_admins(call.identity, row["project_id"])
             columns["definition"] = {**row["definition"], "removers": removers}
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
@@ -449,7 +476,7 @@ class Stacks:
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
         exported = await self._service.offload(visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
-        return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
+        return exported | {part: hidden_parameters.mask_values(exported[part]) for part in parts}
 
     async def abandon(self, call: ApiRequest) -> Row:
         """Export the stack and delete it, leaving its physical resources in place."""
@@ -478,19 +505,19 @@ class Stacks:
         Read-only callers get no defaults for nested stacks, because those stacks may declare them
         hidden.
         """
-        row, is_withheld = await self._given(call)
+        row, is_withheld = await self._load_for_caller(call)
         document = dict(row["definition"]["environment"])
-        design = await self._service.offload(view.designed, row)
+        design = await self._service.offload(view.resolve_or_none, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if design is not None and not is_withheld:
             others = (
-                hidden - design.parameters.keys() if hidden_parameters.only_reads(call) else set()
+                hidden - design.parameters.keys() if hidden_parameters.is_read_only(call) else set()
             )
-            if is_closed(row["definition"], call.identity, row["project_id"]):
+            if hides_values_from(row["definition"], call.identity, row["project_id"]):
                 others = {
                     *others,
                     *await self._service.offload(
-                        hidden_parameters.hidden_within, row["definition"]
+                        hidden_parameters.nested_hidden_defaults, row["definition"]
                     ),
                 }
             hidden = view.hidden_in(design).union(others)
@@ -503,11 +530,11 @@ class Stacks:
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
         files = dict((await self._row(call))["definition"]["files"])
-        if hidden_parameters.only_reads(call):
+        if hidden_parameters.is_read_only(call):
             return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
 
-    async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
+    async def _load_for_caller(self, call: ApiRequest) -> tuple[Row, bool]:
         """Return the stack and whether its inputs must be withheld from the caller."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
@@ -517,21 +544,21 @@ class Stacks:
         async with self._database.read() as db:
             return await find_stack(db, call)
 
-    async def _told(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
+    async def _load_outputs(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
-        design = await self._service.offload(stacks.design_of, row)
+        design = await self._service.offload(stacks.resolve_template, row)
         return design, await self._outputs(call, row, design)
 
     async def _outputs(
         self, call: ApiRequest, row: Row, design: ResolvedTemplate
     ) -> stacks.Outputs:
         if not design.template.outputs:
-            return NOTHING
+            return NO_OUTPUTS
         async with self._database.read() as db:
             resource_rows = await stacks.resources_of(db, row["id"])
         resource_rows = await with_consoles(self._service, call, design, resource_rows)
         stack_outputs = await self._service.offload(stacks.outputs_of, design, resource_rows)
-        if hidden_parameters.only_reads(call) or is_closed(
+        if hidden_parameters.is_read_only(call) or hides_values_from(
             row["definition"], call.identity, row["project_id"]
         ):
             # A nested template's author cannot know which values the parent stack hides.
@@ -545,25 +572,25 @@ class Stacks:
 
     async def outputs(self, call: ApiRequest) -> dict[str, Any]:
         """List the names and descriptions of the stack's outputs."""
-        design, _ = await self._told(call)
+        design, _ = await self._load_outputs(call)
         declared = design.template.outputs.values()
         return {
             "outputs": [
-                {"output_key": output.name, "description": view.about(output)}
+                {"output_key": output.name, "description": view.output_description(output)}
                 for output in declared
             ]
         }
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
         """Return one output of the stack."""
-        design, stack_outputs = await self._told(call)
+        design, stack_outputs = await self._load_outputs(call)
         name = call.variables["output_key"]
         if name not in stack_outputs.values:
             raise StackFault(404, "NotFound", f"Specified output key {name[:255]} not found.")
         return {"output": view.output(design, name, stack_outputs)}
 
 
-def noted(definition: StackDefinition, design: ResolvedTemplate) -> Row:
+def stored_definition(definition: StackDefinition, design: ResolvedTemplate) -> Row:
     """Return the definition to store, with only the imports that the template uses."""
     for name in design.template.outputs:
         design.output(name)
@@ -572,9 +599,9 @@ def noted(definition: StackDefinition, design: ResolvedTemplate) -> Row:
     return stored
 
 
-def checked(service: Service, row: Row) -> ResolvedTemplate:
+def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
-    design = stacks.design_of(row)
+    design = stacks.resolve_template(row)
     check_all(service, row, design)
     return design
 

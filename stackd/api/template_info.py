@@ -14,7 +14,7 @@ from core.api.schema import any_object
 from core.sql.columns import NAME_CHARS
 from core.sql.rows import Row
 from stackd import custom_constraints, sources
-from stackd.admin_rights import givers
+from stackd.admin_rights import contributing_admins
 from stackd.api.lookup import require_own_project, stack_owner
 from stackd.api.stack_routing import BODY_BYTES_MAX, limit_nesting
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
@@ -24,30 +24,30 @@ from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources import unsupported
 from stackd.resources.base import (
     IN_PLACE,
-    NOT_BUILT,
+    NOT_IMPLEMENTED,
     UNSUPPORTED,
     Property,
     ResourceContext,
     ResourceType,
 )
-from stackd.resources.registry import KINDS
+from stackd.resources.registry import RESOURCE_TYPES
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.hot import ALIASES, VERSIONS, Template, nearest
-from stackd.template.languages import dialect_of, parsed
-from stackd.template.parameters import ends, is_missing
+from stackd.template.hot import ALIASES, VERSIONS, Template, did_you_mean
+from stackd.template.languages import parse_template, template_version
+from stackd.template.parameters import is_missing, range_bounds
 from stackd.template.pattern import matches_pattern
 from stackd.template.resolver import Function
 from stackd.template.yaql_client import Expressions
 from stackd.validation import nested as check_within
-from stackd.validation.outline import NOBODY, ResourceBudget, within
+from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, resolve_nested
 
 SUPPORTED = "SUPPORTED"  # Support status of every resource type.
-AMAZONS = {f"{key}.{version}": version for key, version in AMAZON_VERSIONS.items()}
-KINDS_OF_VALUES = {"text": "string", "any": "string"}
+CFN_VERSIONS = {f"{key}.{version}": version for key, version in AMAZON_VERSIONS.items()}
+PROPERTY_TYPES = {"text": "string", "any": "string"}
 # Errors that validation reports only as warnings, because Heat's validation accepts them. Preview
 # and create reject them.
-WARNED = frozenset({"NotSupported", "ResourcePropertyConflict"})
+WARNING_CODES = frozenset({"NotSupported", "ResourcePropertyConflict"})
 PARAMETER_TYPES = {
     "string": "String",
     "number": "Number",
@@ -57,7 +57,7 @@ PARAMETER_TYPES = {
 }
 
 
-class Language:
+class TemplateInfo:
     """Read-only operations on the template language."""
 
     def __init__(self, service: Service) -> None:
@@ -105,13 +105,13 @@ class Language:
         Custom constraints are checked only for values that the request supplies.
         """
         require_own_project(call)
-        borne = _borne(call)
+        borne = _ignored_errors(call)
         try:
             definition, _ = await sources.definition_from_request(
                 self._service, stack_owner(call), call.body
             )
             result, design = await self._service.offload(self._validate, call, definition, borne)
-            admins = givers(call.identity, call.identity.project_id)
+            admins = contributing_admins(call.identity, call.identity.project_id)
             stack = {**stack_owner(call), "action": stacks.INIT, "definition": {"admins": admins}}
             supplied = {
                 *definition.environment.parameters,
@@ -132,7 +132,7 @@ class Language:
     ) -> tuple[dict[str, Any], ResolvedTemplate]:
         try:
             definition = msgspec.structs.replace(definition, region=self._service.region)
-            template = parsed(definition.template)
+            template = parse_template(definition.template)
             supplied = {
                 **definition.environment.parameter_defaults,
                 **definition.environment.parameters,
@@ -144,10 +144,10 @@ class Language:
             ]
             facts_row = {
                 "name": "validated",
-                "id": NOBODY,
+                "id": PLACEHOLDER_ID,
                 "project_id": call.identity.project_id,
             }
-            facts = stacks.facts_of(facts_row)
+            facts = stacks.pseudo_parameters(facts_row)
             design = ResolvedTemplate(definition, facts, evaluate=Expressions(), unknown=unknown)
             stack = {**facts_row, "definition": msgspec.to_builtins(definition)}
             warnings = check_within.validate(self._service, stack, design, borne)
@@ -163,7 +163,7 @@ class Language:
             if resource.type in definition.files:
                 registry.setdefault(resource.type, resource.type)
         registry["resources"] = environment.resource_registry.get("resources") or {}
-        result = _described(template, environment.parameters)
+        result = _describe_parameters(template, environment.parameters)
         if warnings:
             result["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
@@ -190,11 +190,11 @@ class Language:
         borne: Collection[str],
     ) -> dict[str, Any]:
         """Describe the parameters of each nested template. Raises TemplateFault."""
-        room.take(design)
+        room.charge(design)
         result = {}
         for name, resource in design.resources.items():
             try:
-                inner = within(self._service, stack, design, name) if depth else None
+                inner = resolve_nested(self._service, stack, design, name) if depth else None
             except TemplateFault as error:
                 if error.code not in borne:
                     raise
@@ -202,7 +202,9 @@ class Language:
             if inner is None:
                 continue
             row, its = inner
-            description = _described(its.template, row["definition"]["environment"]["parameters"])
+            description = _describe_parameters(
+                its.template, row["definition"]["environment"]["parameters"]
+            )
             if nested := self._nested(row, its, room, depth - 1, borne):
                 description["NestedParameters"] = nested
             result[name] = {**description, "Type": resource.type}
@@ -222,26 +224,30 @@ class Language:
             names = []
         if call.query.flag("with_description"):
             entries = [
-                {"resource_type": name, "description": (KINDS[name].__doc__ or "").split("\n")[0]}
+                {
+                    "resource_type": name,
+                    "description": (RESOURCE_TYPES[name].__doc__ or "").split("\n")[0],
+                }
                 for name in names
             ]
             return {"resource_types": entries}
         return {"resource_types": names}
 
-    def _known(self, call: ApiRequest) -> ResourceType:
+    def _resource_type(self, call: ApiRequest) -> ResourceType:
         require_own_project(call)
         name = call.variables["type_name"]
-        if name not in KINDS:
-            text = f"The Resource Type ({name[:255]}) could not be found.{nearest(name, KINDS)}"
+        if name not in RESOURCE_TYPES:
+            text = f"The Resource Type ({name[:255]}) could not be found."
+            text += did_you_mean(name, RESOURCE_TYPES)
             raise StackFault(404, "EntityNotFound", text)
-        return KINDS[name]
+        return RESOURCE_TYPES[name]
 
     async def schema(self, call: ApiRequest) -> dict[str, Any]:
         """Return the properties and attributes of a resource type."""
-        kind = self._known(call)
+        kind = self._resource_type(call)
         return {
             "resource_type": call.variables["type_name"],
-            "properties": _properties(kind.words or kind.properties),
+            "properties": _properties(kind.template_properties or kind.properties),
             "attributes": {
                 name: {"description": description} for name, description in kind.attributes.items()
             },
@@ -256,7 +262,7 @@ class Language:
 
     async def example(self, call: ApiRequest) -> dict[str, Any]:
         """Generate a template with one resource whose properties are parameters."""
-        kind, name = self._known(call), call.variables["type_name"]
+        kind, name = self._resource_type(call), call.variables["type_name"]
         own_name = name.rpartition(":")[2]
         kinds = {
             "list": "comma_delimited_list",
@@ -266,8 +272,8 @@ class Language:
             "any": "string",
         }
         parameters: dict[str, dict[str, Any]] = {}
-        for key, schema in (kind.words or kind.properties).items():
-            if schema is NOT_BUILT:
+        for key, schema in (kind.template_properties or kind.properties).items():
+            if schema is NOT_IMPLEMENTED:
                 continue
             parameters[key] = {
                 "type": kinds.get(schema.kind, schema.kind),
@@ -279,7 +285,7 @@ class Language:
                 parameters[key]["constraints"] = [{"allowed_values": list(schema.allowed)}]
         # Heat defaults to the CloudFormation format.
         if call.query.get("template_type") != "hot":
-            return _in_amazon_words(name, own_name, parameters, kind)
+            return _cfn_example(name, own_name, parameters, kind)
         return {
             "heat_template_version": "2016-10-14",
             "description": f"Initial template of {own_name}",
@@ -311,7 +317,7 @@ class Language:
             for hot_version in VERSIONS
         ]
         entries += [
-            {"version": cfn_version, "type": "cfn", "aliases": []} for cfn_version in AMAZONS
+            {"version": cfn_version, "type": "cfn", "aliases": []} for cfn_version in CFN_VERSIONS
         ]
         return {"template_versions": entries}
 
@@ -319,18 +325,18 @@ class Language:
         """List the functions of a template version."""
         require_own_project(call)
         requested = call.variables["version"].removeprefix("heat_template_version.")
-        version = AMAZONS.get(requested) or ALIASES.get(requested, requested)
-        if version not in VERSIONS and requested not in AMAZONS:
+        version = CFN_VERSIONS.get(requested) or ALIASES.get(requested, requested)
+        if version not in VERSIONS and requested not in CFN_VERSIONS:
             raise StackFault(404, "NotFound", f"Template with version {requested[:80]} not found")
-        dialect = dialect_of(version)
+        dialect = template_version(version)
         available = dialect.functions
         if call.query.flag("with_condition_func") and (
-            requested in AMAZONS or version >= "2016-10-14"
+            requested in CFN_VERSIONS or version >= "2016-10-14"
         ):
             available = {**dialect.conditions, **available}
         return {
             "template_functions": [
-                {"functions": name, "description": _about(function)}
+                {"functions": name, "description": _function_description(function)}
                 for name, function in sorted(available.items())
             ]
         }
@@ -359,7 +365,7 @@ class Language:
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
 
 
-def _borne(call: ApiRequest) -> frozenset[str]:
+def _ignored_errors(call: ApiRequest) -> frozenset[str]:
     """Return the error codes that validation reports only as warnings.
 
     Raises:
@@ -368,20 +374,22 @@ def _borne(call: ApiRequest) -> frozenset[str]:
     codes = set((call.query.get("ignore_errors") or "").split(",")) - {""}
     if others := sorted(codes - {unsupported.ERROR_CODE}):
         raise bad_request(f"Invalid codes in ignore_errors : {others!r:.200}")
-    return WARNED | {unsupported.UNAVAILABLE} if codes else WARNED
+    return WARNING_CODES | {unsupported.UNAVAILABLE} if codes else WARNING_CODES
 
 
 def _types_like(pattern: str) -> list[str]:
     """Return the resource type names that contain a pattern. Raises TemplateFault."""
-    return sorted(name for name in KINDS if matches_pattern(f"(?i).*(?:{pattern}).*", name, "name"))
+    return sorted(
+        name for name in RESOURCE_TYPES if matches_pattern(f"(?i).*(?:{pattern}).*", name, "name")
+    )
 
 
-def _about(function: Function) -> str:
+def _function_description(function: Function) -> str:
     """Return the first line of a template function's docstring."""
     return (function.__doc__ or "").split("\n")[0]
 
 
-def _described(template: Template, supplied: Mapping[str, Any]) -> dict[str, Any]:
+def _describe_parameters(template: Template, supplied: Mapping[str, Any]) -> dict[str, Any]:
     """Describe a template's parameters in Heat's format, with any supplied values."""
     result: dict[str, Any] = {"Description": template.description or "No description"}
     if template.parameter_groups:
@@ -418,7 +426,9 @@ def _constraint(constraint: Mapping[str, Any]) -> dict[str, Any]:
         if name in constraint:
             fields[field_name] = constraint[name]
     for kind, suffix in (("range", "Value"), ("length", "Length")):
-        for end, number in zip(("Min", "Max"), ends(constraint.get(kind, {}), kind), strict=True):
+        for end, number in zip(
+            ("Min", "Max"), range_bounds(constraint.get(kind, {}), kind), strict=True
+        ):
             if number is not None:
                 fields[f"{end}{suffix}"] = number
     return fields | {
@@ -426,7 +436,7 @@ def _constraint(constraint: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _in_amazon_words(
+def _cfn_example(
     name: str, own_name: str, parameters: Mapping[str, Any], kind: ResourceType
 ) -> dict[str, Any]:
     """Return the example template of a resource type in CloudFormation format."""
@@ -454,12 +464,14 @@ def _in_amazon_words(
 
 
 def _properties(schemas: Mapping[str, Property]) -> dict[str, Any]:
-    return {name: _property(schema) for name, schema in schemas.items() if schema is not NOT_BUILT}
+    return {
+        name: _property(schema) for name, schema in schemas.items() if schema is not NOT_IMPLEMENTED
+    }
 
 
 def _property(schema: Property) -> dict[str, Any]:
     document: dict[str, Any] = {
-        "type": KINDS_OF_VALUES.get(schema.kind, schema.kind),
+        "type": PROPERTY_TYPES.get(schema.kind, schema.kind),
         "description": schema.description,
         "required": schema.required,
         "update_allowed": schema.change == IN_PLACE,
@@ -470,7 +482,9 @@ def _property(schema: Property) -> dict[str, Any]:
     if schema.allowed:
         document["constraints"] = [{"allowed_values": list(schema.allowed)}]
     ends = {
-        name: end for name, end in (("min", schema.least), ("max", schema.most)) if end is not None
+        name: end
+        for name, end in (("min", schema.minimum), ("max", schema.maximum))
+        if end is not None
     }
     if ends:
         document["constraints"] = [{"range": ends}]

@@ -19,7 +19,7 @@ from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import Nested
-from stackd.resources.registry import kind_of
+from stackd.resources.registry import resource_type_of
 from stackd.service import Service
 from stackd.template import masking
 from stackd.template.definition import ResolvedTemplate
@@ -68,7 +68,7 @@ def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
 def masked(row: Row, value: Any) -> Any:
     """Mask the values that a parent stack hides. This can be slow for large templates."""
     secrets = row["definition"].get("secrets")
-    return masking.masked(value, masking.Texts(secrets)) if secrets else value
+    return masking.masked(value, masking.SecretMatcher(secrets)) if secrets else value
 
 
 def changes(row: Row, preview: Changes) -> Changes:
@@ -84,7 +84,7 @@ def changes(row: Row, preview: Changes) -> Changes:
     }
 
 
-BRIEF = sa.select(  # All stack columns except the definitions, which can be megabytes.
+SELECT_SUMMARY = sa.select(  # All stack columns except the definitions, which can be megabytes.
     *(
         column
         for column in stacks.TABLE.c
@@ -114,7 +114,7 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def about(declared: Output) -> str:
+def output_description(declared: Output) -> str:
     """Return an output's description, or Heat's default text."""
     return declared.description or "No description given"
 
@@ -123,18 +123,18 @@ def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict
     """Return one stack output with its value and any evaluation error."""
     document = {
         "output_key": name,
-        "description": about(design.template.outputs[name]),
+        "description": output_description(design.template.outputs[name]),
         "output_value": outputs.values.get(name),
     }
     error = outputs.failures.get(name)
     return document if error is None else {**document, "output_error": error}
 
 
-def full(
+def render_stack(
     call: ApiRequest, row: Row, design: ResolvedTemplate | None, outputs: stacks.Outputs
 ) -> dict[str, Any]:
     """Return a stack's details, including its parameters and outputs."""
-    parameters = dict(stacks.facts_of(row))
+    parameters = dict(stacks.pseudo_parameters(row))
     output_documents = []
     if design is not None:
         hidden = hidden_in(design)
@@ -191,7 +191,9 @@ def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) ->
             {"href": url(call, owner), "rel": "stack"},
         ],
     }
-    if row["physical_id"] and isinstance(kind_of(row["resolved_type"], row["name"]), Nested):
+    if row["physical_id"] and isinstance(
+        resource_type_of(row["resolved_type"], row["name"]), Nested
+    ):
         inner = {
             **owner,
             "name": physical_resource_name(owner["name"], row),
@@ -223,9 +225,9 @@ def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict
     }
 
 
-def designed(row: Row) -> ResolvedTemplate | None:
+def resolve_or_none(row: Row) -> ResolvedTemplate | None:
     """Return a stack's resolved template, or None if the template is invalid."""
     try:
-        return stacks.design_of(row)
+        return stacks.resolve_template(row)
     except (TemplateFault, RecursionError):
         return None

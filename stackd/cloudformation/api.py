@@ -20,7 +20,7 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 from stackd.api import hidden_parameters
-from stackd.api.view import designed, masked, render_outputs, text_of
+from stackd.api.view import masked, render_outputs, resolve_or_none, text_of
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.change_set_actions import ChangeSetActions
@@ -39,8 +39,8 @@ from stackd.fault import (
     TemplateFault,
 )
 from stackd.service import Service
-from stackd.template.hot import loaded
-from stackd.template.languages import parsed
+from stackd.template.hot import load_document
+from stackd.template.languages import parse_template
 from stackd.template.value_checks import (
     as_integer,
 )
@@ -49,7 +49,7 @@ FORM_BYTES_MAX = 2 << 20
 NAMESPACE = "http://cloudformation.amazonaws.com/doc/2010-05-15/"
 NO_UPDATE = "No updates are to be performed."
 TEMPLATE = {"TemplateBody", "TemplateURL", "UsePreviousTemplate"}
-GIVEN = {"StackName", "Parameters", "Tags", *TEMPLATE}
+STACK_PARAMS = {"StackName", "Parameters", "Tags", *TEMPLATE}
 # Client acknowledgements that are accepted and ignored.
 ACKNOWLEDGED = {"Capabilities", "ClientRequestToken"}
 Handler = Callable[[ApiRequest, Params], Awaitable[Mapping[str, Any] | None]]
@@ -77,7 +77,7 @@ class CloudFormation:
             "CreateChangeSet": Operation(
                 "stacks:create",
                 change_set_actions.create_change_set,
-                GIVEN
+                STACK_PARAMS
                 | ACKNOWLEDGED
                 | {"ChangeSetName", "ChangeSetType", "ClientToken", "Description"}
                 | {"IncludeNestedStacks", "OnStackFailure"},
@@ -85,7 +85,7 @@ class CloudFormation:
             "CreateStack": Operation(
                 "stacks:create",
                 self.create,
-                GIVEN | ACKNOWLEDGED | {"DisableRollback", "OnFailure", "TimeoutInMinutes"},
+                STACK_PARAMS | ACKNOWLEDGED | {"DisableRollback", "OnFailure", "TimeoutInMinutes"},
             ),
             "DeleteChangeSet": Operation(
                 "stacks:update",
@@ -129,16 +129,16 @@ class CloudFormation:
             "ListStackResources": Operation("resource:index", self.list_resources, {"StackName"}),
             "ListStacks": Operation("stacks:index", self.list_stacks, {"StackStatusFilter"}),
             "UpdateStack": Operation(
-                "stacks:update", self.update, GIVEN | ACKNOWLEDGED | {"DisableRollback"}
+                "stacks:update", self.update, STACK_PARAMS | ACKNOWLEDGED | {"DisableRollback"}
             ),
             "ValidateTemplate": Operation("stacks:validate_template", self.validate, TEMPLATE),
         }
 
     def routes(self) -> list[Route]:
         """Return the routes. All actions share one path and are selected by `Action`."""
-        return [Route(method, "/", OWN, self.answer, streams=True) for method in ("GET", "POST")]
+        return [Route(method, "/", OWN, self.dispatch, streams=True) for method in ("GET", "POST")]
 
-    async def answer(self, call: ApiRequest) -> ApiResponse:
+    async def dispatch(self, call: ApiRequest) -> ApiResponse:
         """Dispatch a request to the handler for its `Action` parameter."""
         params = nested(call.request.context[FORM])
         action = str(params.get("Action", ""))
@@ -163,7 +163,7 @@ class CloudFormation:
                 raise invalid(f"{name[:80]} is not supported")
             check_parameter(name, value)
         if url := action_params.get("TemplateURL"):
-            action_params["TemplateBody"] = await self._fetched(call, str(url))
+            action_params["TemplateBody"] = await self._fetch_template(call, str(url))
         try:
             result = await operation.handler(call, action_params)
         except TemplateFault as error:
@@ -173,7 +173,7 @@ class CloudFormation:
         rendered = None if result is None else await render_outputs(self._service, call, result)
         return ApiResponse(answer(NAMESPACE, action, rendered, call.request_id), headers=(XML,))
 
-    async def _fetched(self, call: ApiRequest, url: str) -> str:
+    async def _fetch_template(self, call: ApiRequest, url: str) -> str:
         """Fetch a template from an object in the caller's project.
 
         Raises QueryFault on failure. `aws cloudformation deploy --s3-bucket` uploads large
@@ -253,10 +253,10 @@ class CloudFormation:
                 statement = statement.order_by(table.c.created_us.desc(), table.c.id)
                 names = [row["id"] for row in await rows.fetch_all(db, statement)]
         # Describe the stacks one at a time, because they can be large.
-        descriptions = [await self._described(call, stack_id) for stack_id in names]
+        descriptions = [await self._describe_by_id(call, stack_id) for stack_id in names]
         return {"Stacks": [description for description in descriptions if description is not None]}
 
-    async def _described(self, call: ApiRequest, stack_id: str) -> Params | None:
+    async def _describe_by_id(self, call: ApiRequest, stack_id: str) -> Params | None:
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, stack_id)
             if row is None:
@@ -277,7 +277,9 @@ class CloudFormation:
         """Handle ListStacks, which includes deleted stacks."""
         table, statuses = stacks.TABLE, params.get("StackStatusFilter") or ()
         conditions = (table.c.project_id == call.identity.project_id, table.c.owner_id.is_(None))
-        statement = view.BRIEF.where(*conditions).order_by(table.c.created_us.desc(), table.c.id)
+        statement = view.SELECT_SUMMARY.where(*conditions).order_by(
+            table.c.created_us.desc(), table.c.id
+        )
         async with self._database.read() as db:
             stack_rows = await rows.fetch_all(db, statement.limit(stacks.STACKS_MAX))
         summaries = [view.summary(row, self._region) for row in stack_rows]
@@ -304,9 +306,9 @@ class CloudFormation:
         async with self._database.read() as db:
             owner = await find_stack(db, call, name)
             resource_rows = await stacks.resources_of(db, owner["id"])
-            if await hidden_parameters.withholds(db, call, owner):
+            if await hidden_parameters.must_withhold(db, call, owner):
                 resource_rows = [
-                    {**row, "metadata": hidden_parameters.withheld(row["metadata"])}
+                    {**row, "metadata": hidden_parameters.mask_values(row["metadata"])}
                     for row in resource_rows
                 ]
         return owner, [row for row in resource_rows if not row["replaced"]]
@@ -377,8 +379,10 @@ class CloudFormation:
                 raise invalid("StackName is missing")
         if not params.get("ChangeSetName"):
             body = await self._service.offload(masked, row, body)
-        elif hidden_parameters.only_reads(call):
-            raw = await self._service.offload(loaded, body) if isinstance(body, str) else body
+        elif hidden_parameters.is_read_only(call):
+            raw = (
+                await self._service.offload(load_document, body) if isinstance(body, str) else body
+            )
             body = (
                 body
                 if (without_defaults := hidden_parameters.without_defaults(raw)) == raw
@@ -400,10 +404,12 @@ class CloudFormation:
                     raise QueryFault("AccessDenied", text, 403)
             raw = row["definition"]["template"]
         else:
-            raw = await self._service.offload(loaded, str(request_body(params, None)["template"]))
-        template = await self._service.offload(parsed, raw)
+            raw = await self._service.offload(
+                load_document, str(request_body(params, None)["template"])
+            )
+        template = await self._service.offload(parse_template, raw)
         return {
-            "Parameters": view.declared(raw, template),
+            "Parameters": view.parameter_declarations(raw, template),
             "Description": template.description or None,
             "ResourceTypes": sorted({resource.type for resource in template.resources.values()}),
             "Version": template.version,
@@ -419,12 +425,12 @@ class CloudFormation:
         # The response has no field for warnings, so they become errors.
         if warnings := judged.get("Warnings"):
             raise invalid(warnings[0])
-        raw = await self._service.offload(loaded, str(template))
-        parsed_template = await self._service.offload(parsed, raw)
+        raw = await self._service.offload(load_document, str(template))
+        parsed_template = await self._service.offload(parse_template, raw)
         names = ("ParameterKey", "DefaultValue", "NoEcho", "Description")
         parameters = [
             {name: parameter[name] for name in names}
-            for parameter in view.declared(raw, parsed_template)
+            for parameter in view.parameter_declarations(raw, parsed_template)
         ]
         return {"Parameters": parameters, "Description": parsed_template.description or None}
 
@@ -434,7 +440,7 @@ class CloudFormation:
         async with self._database.read() as db:
             export_rows = await exports.of_project(db, call.identity.project_id)
             names = {export_row["stack_id"] for export_row in export_rows}
-            statement = view.BRIEF.where(stacks.TABLE.c.id.in_(names))
+            statement = view.SELECT_SUMMARY.where(stacks.TABLE.c.id.in_(names))
             owners = {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return {
             "Exports": [
@@ -460,7 +466,7 @@ class CloudFormation:
 
 def _describe_stack(row: Row, resource_rows: Sequence[Row], region: str) -> Params:
     """Return a stack's description, including its outputs."""
-    design = designed(row)
+    design = resolve_or_none(row)
     if design is None or row["deleted_us"]:
         return view.stack(row, region, design, {}, {})
     design.add_resource_data(resource_rows)

@@ -11,8 +11,8 @@ from core.api.call import ApiRequest
 from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
 from core.sql.rows import Row
-from stackd.admin_rights import givers
-from stackd.api.view import designed
+from stackd.admin_rights import contributing_admins
+from stackd.api.view import resolve_or_none
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.names import change_set_arn
@@ -26,7 +26,7 @@ from stackd.cloudformation.params import (
 )
 from stackd.db import exports, stacks
 from stackd.service import Service
-from stackd.template.definition import ResolvedTemplate, StackDefinition, received
+from stackd.template.definition import ResolvedTemplate, StackDefinition, build_definition
 from stackd.template.yaql_client import Expressions
 from stackd.validation import preview
 
@@ -52,16 +52,16 @@ class ChangeSetActions:
             raise invalid(f"ChangeSetType {str(kind)[:40]} is not supported")
         if is_true(params.get("IncludeNestedStacks")):
             raise invalid("IncludeNestedStacks is not supported")
-        row = await self._reviewed(call, params, is_new=kind == "CREATE")
+        row = await self._target_stack(call, params, is_new=kind == "CREATE")
         body = request_body(params, row and reusable_stack(call, row))
         if "OnStackFailure" in params:
             body["disable_rollback"] = disables_rollback(params["OnStackFailure"])
         elif kind == "CREATE":
             body["disable_rollback"] = False
         parts = [body["admins"]] if "admins" in body else []
-        body["admins"] = givers(call.identity, call.identity.project_id, *parts)
-        body["hiders"] = givers(call.identity, call.identity.project_id)
-        definition = await self._service.offload(received, body)
+        body["admins"] = contributing_admins(call.identity, call.identity.project_id, *parts)
+        body["hiders"] = contributing_admins(call.identity, call.identity.project_id)
+        definition = await self._service.offload(build_definition, body)
         if row is None:
             preview_body, project_id = (
                 {**body, "stack_name": params["StackName"]},
@@ -86,7 +86,7 @@ class ChangeSetActions:
         about = {"kind": kind, "description": str(params.get("Description") or "")}
         async with self._database.write() as db:
             if row is None:
-                row = self._new(call, params["StackName"], body, definition)
+                row = self._review_stack_row(call, params["StackName"], body, definition)
                 await stacks.insert(db, self._service, row)
             change_set_row = await change_sets.insert(
                 db, self._service, row, name, body, changes, **about
@@ -94,7 +94,7 @@ class ChangeSetActions:
         arn = change_set_arn(name, change_set_row["id"], row["project_id"], self._region)
         return {"Id": arn, "StackId": view.arn_of(row, self._region)}
 
-    async def _reviewed(self, call: ApiRequest, params: Params, *, is_new: bool) -> Row | None:
+    async def _target_stack(self, call: ApiRequest, params: Params, *, is_new: bool) -> Row | None:
         """Return the stack that a change set targets, or None for a new stack.
 
         Raises:
@@ -115,7 +115,9 @@ class ChangeSetActions:
             raise invalid(text)
         return row
 
-    def _new(self, call: ApiRequest, name: str, body: Row, definition: StackDefinition) -> Row:
+    def _review_stack_row(
+        self, call: ApiRequest, name: str, body: Row, definition: StackDefinition
+    ) -> Row:
         """Build a row for a stack in review, which has only a change set."""
         identity = call.identity
         return stacks.new_row(
@@ -149,9 +151,11 @@ class ChangeSetActions:
     async def describe_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeChangeSet."""
         row, owner = await self._change_set(call, params)
-        definition = msgspec.to_builtins(await self._service.offload(received, row["request"]))
+        definition = msgspec.to_builtins(
+            await self._service.offload(build_definition, row["request"])
+        )
         updated_row = {**owner, "definition": {**owner["definition"], **definition, "imports": {}}}
-        design = await self._service.offload(designed, updated_row)
+        design = await self._service.offload(resolve_or_none, updated_row)
         return {
             **view.change_set(owner, row, self._region),
             "Parameters": [] if design is None else view.parameters(design),
@@ -187,7 +191,7 @@ class ChangeSetActions:
             body["disable_rollback"] = is_true(params["DisableRollback"])
         await update_stack(self._service, call, owner, body)
         async with self._database.write() as db:
-            await change_sets.forget(db, owner["id"])
+            await change_sets.delete_for_stack(db, owner["id"])
         return {}
 
 
@@ -195,7 +199,7 @@ def _first_changes(project_id: str, name: str, definition: StackDefinition) -> l
     """Return the change list for a new stack, in which every resource is added."""
     design = ResolvedTemplate(
         definition,
-        stacks.facts_of({"id": "", "name": name, "project_id": project_id}),
+        stacks.pseudo_parameters({"id": "", "name": name, "project_id": project_id}),
         evaluate=Expressions(),
     )
     return view.changes(preview.changes(design, []))

@@ -18,7 +18,7 @@ from stackd.tables import change_set
 TABLE = change_set.change_set
 AVAILABLE, UNAVAILABLE = "AVAILABLE", "UNAVAILABLE"
 COMPLETE, FAILED = "CREATE_COMPLETE", "FAILED"
-NOTHING = (
+NO_CHANGES = (
     "The submitted information didn't contain changes. Submit different information to "
     "create a change set."
 )
@@ -70,7 +70,7 @@ async def insert(
         "name": name,
         "description": "",
         "status": COMPLETE if changes else FAILED,
-        "reason": "" if changes else NOTHING,
+        "reason": "" if changes else NO_CHANGES,
         "execution": AVAILABLE if changes else UNAVAILABLE,
         "request": request,
         "changes": changes,
@@ -95,6 +95,6 @@ async def get(db: Connection, name: str, stack_id: str | None) -> Row:
     return row
 
 
-async def forget(db: Connection, stack_id: str) -> None:
+async def delete_for_stack(db: Connection, stack_id: str) -> None:
     """Delete all change sets of a stack that was changed or deleted."""
     await rows.delete(db, TABLE, TABLE.c.stack_id == stack_id)

@@ -15,10 +15,10 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.functions import replaced
-from stackd.template.hot import measure
+from stackd.template.functions import replace_all
+from stackd.template.hot import check_limits
 from stackd.template.resolver import (
-    NOTHING,
+    OMITTED,
     UNKNOWN,
     Function,
     Resolver,
@@ -54,7 +54,7 @@ def ref(resolver: Resolver, raw: Any, location: str) -> Any:
     del location
     name, scope = str(raw), resolver.scope
     if name == NO_VALUE:
-        return NOTHING
+        return OMITTED
     return scope.parameter(name) if scope.has_parameter(name) else scope.reference(name)
 
 
@@ -111,7 +111,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
             value = (get_att if "." in name else ref)(resolver, name, location)
         if has_unknown(value):
             return UNKNOWN
-        pieces.append("" if value is NOTHING else text_of(value, location))
+        pieces.append("" if value is OMITTED else text_of(value, location))
         resolver.count(len(pieces[-1]), location)
     return "".join([*pieces, raw[at:]])
 
@@ -133,7 +133,7 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
         if collection and isinstance(collection, str):
             # Decode as the database does, which rejects NaN.
             collection = msgspec.json.decode(collection)
-            measure(collection, "JSON")
+            check_limits(collection, "JSON")
         if collection in (None, ""):
             return ""
         if isinstance(collection, dict):
@@ -148,7 +148,7 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
     raise TemplateFault(f"there is no value at {which!r:.40}", location)
 
 
-def heats_select(resolver: Resolver, raw: Any, location: str) -> Any:
+def heat_select(resolver: Resolver, raw: Any, location: str) -> Any:
     """Select a list item or a map value, or an empty string if it is missing."""
     return select(resolver, raw, location, is_heats=True)
 
@@ -221,7 +221,7 @@ def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
         raise TemplateFault("expected a condition and two values", location)
-    return resolver.value(raw[1 if resolver.holds(raw[0], location) else 2], location)
+    return resolver.value(raw[1 if resolver.evaluate_condition(raw[0], location) else 2], location)
 
 
 def replace(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -238,7 +238,7 @@ def replace(resolver: Resolver, raw: Any, location: str) -> Any:
     resolver.count(
         sum(text.count(name) * len(value) for name, value in values.items() if name), location
     )
-    return replaced(text, values)
+    return replace_all(text, values)
 
 
 def members(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -292,7 +292,7 @@ def _conditions(raw: Any, location: str, most: int = 10) -> list[Any]:
     return raw
 
 
-def _not_built(name: str) -> Function:
+def _unsupported(name: str) -> Function:
     def refuse(resolver: Resolver, raw: Any, location: str) -> Any:
         del resolver, raw
         raise TemplateFault(f"the function {name} is not supported", location, kind="NotSupported")
@@ -317,21 +317,21 @@ FUNCTIONS: Mapping[str, Function] = {
     "Fn::Split": split,
     "Fn::Sub": substitute,
     **{
-        name: _not_built(name)
+        name: _unsupported(name)
         for name in ("Fn::ForEach", "Fn::Length", "Fn::ToJsonString", "Fn::Transform")
     },
 }
 CONDITIONS: Mapping[str, Function] = {
-    "Condition": lambda resolver, raw, location: resolver.holds(raw, location),
+    "Condition": lambda resolver, raw, location: resolver.evaluate_condition(raw, location),
     "Fn::Equals": equals,
     "Fn::Not": lambda resolver, raw, location: (
-        not resolver.holds(_conditions(raw, location, 1)[0], location)
+        not resolver.evaluate_condition(_conditions(raw, location, 1)[0], location)
     ),
     "Fn::And": lambda resolver, raw, location: all(
-        resolver.holds(condition, location) for condition in _conditions(raw, location)
+        resolver.evaluate_condition(condition, location) for condition in _conditions(raw, location)
     ),
     "Fn::Or": lambda resolver, raw, location: any(
-        resolver.holds(condition, location) for condition in _conditions(raw, location)
+        resolver.evaluate_condition(condition, location) for condition in _conditions(raw, location)
     ),
 }
 
@@ -369,4 +369,4 @@ def is_missing(name: str) -> bool:
     return str(name).startswith("Fn::") and name not in FUNCTIONS
 
 
-DIALECT = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)
+TEMPLATE_VERSION = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)

@@ -23,7 +23,7 @@ def id_in(name: str) -> str:
     return name.rpartition("/")[2] if name.startswith("arn:") else name
 
 
-def facts_of(facts: Mapping[str, Any], region: str) -> dict[str, Any]:
+def aws_pseudo_parameters(facts: Mapping[str, Any], region: str) -> dict[str, Any]:
     """Return the `AWS::` pseudo parameters. The account ID is the project ID."""
     name, stack_id = str(facts["OS::stack_name"]), str(facts.get("OS::stack_id", ""))
     project_id = str(facts.get("OS::project_id", ""))

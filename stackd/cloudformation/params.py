@@ -7,10 +7,10 @@ from typing import Any
 from core.api.call import ApiRequest
 from core.api.query_protocol import invalid
 from core.sql.rows import Row
-from stackd.admin_rights import is_closed
+from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
 from stackd.template.definition import without_hidden
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 
 FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # Maps OnFailure to `disable_rollback`.
 
@@ -55,7 +55,7 @@ def request_body(params: Params, former: Row | None) -> Row:
 
 def reusable_stack(call: ApiRequest, row: Row) -> Row:
     """Return a stack row without the hidden values that the caller may not reuse."""
-    if is_closed(row["definition"], call.identity, row["project_id"]):
+    if hides_values_from(row["definition"], call.identity, row["project_id"]):
         return {**row, "definition": without_hidden(row["definition"])}
     return row
 
@@ -88,7 +88,7 @@ def disables_rollback(value: Any) -> bool:
 def changes_nothing(row: Row, body: Row) -> bool:
     """Return True if a request would not change the stack."""
     template = body["template"]
-    template = loaded(template) if isinstance(template, str) else template
+    template = load_document(template) if isinstance(template, str) else template
     definition = row["definition"]
     return bool(
         template == definition["template"]

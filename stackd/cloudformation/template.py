@@ -16,8 +16,8 @@ from stackd.template.hot import (
     Definition,
     Output,
     Template,
-    check_needs,
-    nearest,
+    check_depends_on,
+    did_you_mean,
     section,
 )
 
@@ -27,13 +27,13 @@ SECTIONS = frozenset(
     {AMAZON, HEAT, "Conditions", "Description", "Mappings", "Metadata", "Outputs"}
     | {"Parameters", "Resources"}
 )
-NOT_BUILT = frozenset({"Hooks", "Rules", "Transform"})
+UNSUPPORTED_SECTIONS = frozenset({"Hooks", "Rules", "Transform"})
 NAME = re.compile(r"[A-Za-z0-9]{1,255}")
-PARTS = frozenset(
+RESOURCE_KEYS = frozenset(
     {"Condition", "DeletionPolicy", "DependsOn", "Description", "Metadata", "Properties", "Type"}
     | {"UpdatePolicy", "UpdateReplacePolicy"}
 )
-PARTS_NOT_BUILT = frozenset({"CreationPolicy"})
+UNSUPPORTED_RESOURCE_KEYS = frozenset({"CreationPolicy"})
 TYPES = {
     "Boolean": "boolean",
     "CommaDelimitedList": "comma_delimited_list",
@@ -41,7 +41,7 @@ TYPES = {
     "Number": "number",
     "String": "string",
 }
-PARAMETER_PARTS = frozenset(
+PARAMETER_KEYS = frozenset(
     {"AllowedPattern", "AllowedValues", "ConstraintDescription", "Default", "Description", "Label"}
     | {"MaxLength", "MaxValue", "MinLength", "MinValue", "NoEcho", "Type"}
 )
@@ -52,20 +52,21 @@ def is_amazon(raw: Mapping[str, Any]) -> bool:
     return not raw.keys().isdisjoint({AMAZON, HEAT, "Resources"})
 
 
-def parsed(raw: Mapping[str, Any]) -> Template:
+def parse_template(raw: Mapping[str, Any]) -> Template:
     """Parse a loaded CloudFormation template. Raises TemplateFault if it is invalid."""
     version = _version(raw)
     for name in raw:
-        if name in NOT_BUILT and raw[name]:
+        if name in UNSUPPORTED_SECTIONS and raw[name]:
             raise TemplateFault(f"{name} is not supported", kind="NotSupported")
-        if name not in SECTIONS | NOT_BUILT:
-            text = f"Invalid template property or properties [{name}]{nearest(str(name), SECTIONS)}"
+        if name not in SECTIONS | UNSUPPORTED_SECTIONS:
+            text = f"Invalid template property or properties [{name}]"
+            text += did_you_mean(str(name), SECTIONS)
             raise TemplateFault(text, kind="InvalidTemplateSection")
     definitions = section(raw.get("Resources"), "Resources")
     if version == VERSIONS[AMAZON] and not definitions:
         raise TemplateFault("At least one Resources member must be defined.")
     resources = {name: _definition(name, value, version) for name, value in definitions.items()}
-    check_needs(resources)
+    check_depends_on(resources)
     return Template(
         version,
         str(raw.get("Description") or ""),
@@ -97,8 +98,8 @@ def _parameter(value: Any, location: str) -> dict[str, Any]:
     """Convert a parameter declaration to a HOT schema. Raises TemplateFault."""
     raw = section(value, location)
     for part in raw:
-        if part not in PARAMETER_PARTS:
-            text = f'"{part}" is not a valid parameter key{nearest(str(part), PARAMETER_PARTS)}'
+        if part not in PARAMETER_KEYS:
+            text = f'"{part}" is not a valid parameter key{did_you_mean(str(part), PARAMETER_KEYS)}'
             raise TemplateFault(text, location, kind="InvalidSchemaError")
     schema: dict[str, Any] = {"type": _type(str(raw.get("Type")), location)}
     names = {"Default": "default", "Description": "description", "Label": "label"}
@@ -166,10 +167,10 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     if not isinstance(raw.get("Type"), str) or not raw["Type"]:
         raise TemplateFault("Type is missing", location)
     for part in raw:
-        if part in PARTS_NOT_BUILT and raw[part]:
+        if part in UNSUPPORTED_RESOURCE_KEYS and raw[part]:
             raise TemplateFault(f"{part} is not supported", location, kind="NotSupported")
-        if part not in PARTS | PARTS_NOT_BUILT:
-            text = f'"{part}" is not a valid resource key{nearest(str(part), PARTS)}'
+        if part not in RESOURCE_KEYS | UNSUPPORTED_RESOURCE_KEYS:
+            text = f'"{part}" is not a valid resource key{did_you_mean(str(part), RESOURCE_KEYS)}'
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
     needs = raw.get("DependsOn") or []
     needs = [needs] if isinstance(needs, str) else needs

@@ -16,7 +16,7 @@ from stackd.db.software_configs import time_text
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import Template
 
-OWN_TYPE = "AWS::CloudFormation::Stack"
+STACK_TYPE = "AWS::CloudFormation::Stack"
 HIDDEN = "****"
 NAMES = {  # HOT parameter type -> CloudFormation type.
     "boolean": "String",
@@ -27,10 +27,10 @@ NAMES = {  # HOT parameter type -> CloudFormation type.
 }
 
 
-_FORMER = sa.func.substr(sa.cast(stacks.TABLE.c.previous_definition, sa.Text), 1, 1) == "{"
+_HAS_PREVIOUS = sa.func.substr(sa.cast(stacks.TABLE.c.previous_definition, sa.Text), 1, 1) == "{"
 # Here `previous_definition` is only a flag, set when `status_of` needs it.
-BRIEF = view.BRIEF.add_columns(
-    sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _FORMER), else_=None).label(
+SELECT_SUMMARY = view.SELECT_SUMMARY.add_columns(
+    sa.case((stacks.TABLE.c.action == stacks.ROLLBACK, _HAS_PREVIOUS), else_=None).label(
         "previous_definition"
     )
 )
@@ -145,7 +145,7 @@ def event(owner: Row, row: Row, region: str) -> dict[str, Any]:
         "StackName": owner["name"],
         "LogicalResourceId": row["resource_name"],
         "PhysicalResourceId": arn_of(owner, region) if is_own else row["physical_id"],
-        "ResourceType": OWN_TYPE if is_own else row["resource_type"],
+        "ResourceType": STACK_TYPE if is_own else row["resource_type"],
         "Timestamp": time_text(row["created_us"]),
         "ResourceStatus": status_of({**owner, **row})
         if is_own
@@ -154,7 +154,7 @@ def event(owner: Row, row: Row, region: str) -> dict[str, Any]:
     }
 
 
-def declared(raw: Mapping[str, Any], template: Template) -> list[dict[str, Any]]:
+def parameter_declarations(raw: Mapping[str, Any], template: Template) -> list[dict[str, Any]]:
     """Return a template's parameter declarations with their original types."""
     raw_parameters = raw.get("Parameters") or {}
     declarations = []

@@ -80,7 +80,9 @@ async def remove(db: Connection, stack_id: str) -> None:
     await rows.delete(db, TABLE, TABLE.c.stack_id == stack_id)
 
 
-async def givers_of(service: Service, project_id: str, names: Collection[str]) -> list[Admins]:
+async def contributors_of(
+    service: Service, project_id: str, names: Collection[str]
+) -> list[Admins]:
     """Return the contributing administrators of each stack that exports these names."""
     statement = (
         sa.select(STACKS.c.definition)

@@ -1,7 +1,7 @@
 """Stack snapshot rows, which begin and end with the stack's SNAPSHOT action.
 
-An image or backup created for a resource is recorded in that resource's data (`HELD`). It belongs
-only to the snapshot that was in progress.
+An image or backup created for a resource is recorded in that resource's data (`SNAPSHOT_KEY`). It
+belongs only to the snapshot that was in progress.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from stackd import abandon_adopt, quota, restore
 from stackd.db import stacks
 from stackd.fault import StackFault
 from stackd.resources.base import ResourceContext
-from stackd.restore import HELD
+from stackd.restore import SNAPSHOT_KEY
 from stackd.service import Service
 from stackd.tables import snapshot
 
 TABLE = snapshot.snapshot
 # Definition fields that record the contributors and the hidden values.
-GIVEN = ("admins", "hiders", "secrets")
+PROVENANCE_FIELDS = ("admins", "hiders", "secrets")
 SNAPSHOTS_MAX = 32  # Per stack.
 
 
@@ -36,7 +36,7 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
-async def all_in(db: Connection, stack_id: str) -> list[Row]:
+async def tree_resources(db: Connection, stack_id: str) -> list[Row]:
     """Return the snapshot-related columns of all resources, including nested ones."""
     columns = stacks.RESOURCES.c
     statement = sa.select(*columns["id", "name", "resolved_type", "data", "properties"])
@@ -60,10 +60,10 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
         "created_us": service.now_us(),
     }
     await rows.insert(db, TABLE, row)
-    for resource in await all_in(db, stack["id"]):
+    for resource in await tree_resources(db, stack["id"]):
         # This belongs to the previous snapshot, so the new one must not delete it.
-        if HELD in resource["data"]:
-            data = {key: value for key, value in resource["data"].items() if key != HELD}
+        if SNAPSHOT_KEY in resource["data"]:
+            data = {key: value for key, value in resource["data"].items() if key != SNAPSHOT_KEY}
             await rows.update(db, stacks.RESOURCES, resource["id"], {"data": data})
     return row
 
@@ -74,11 +74,11 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
     On failure, nested stacks are stopped, so that they create no orphaned images or backups.
     """
     if status == stacks.FAILED:
-        await stacks.break_off(db, service, stack["id"])
+        await stacks.interrupt(db, service, stack["id"])
     if stack["owner_id"] is not None:
         return
     data = await abandon_adopt.export_stack(db, await stacks.get(db, stack["id"]))
-    data |= {name: stack["definition"].get(name, ()) for name in GIVEN}
+    data |= {name: stack["definition"].get(name, ()) for name in PROVENANCE_FIELDS}
     conditions = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
     changes = {"status": status, "reason": reason, "data": data, "size_bytes": quota.size_of(data)}
     await rows.update_where(db, TABLE, changes, *conditions)
@@ -89,7 +89,7 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
     for name, artifact in _artifacts(row["data"].get("resources") or {}):
         task = ResourceContext(service, stack, {"name": name, "data": {}}, {})
         with contextlib.suppress(NotFound):
-            await task.ask("DELETE", f"{artifact['path']}/{artifact['id']}")
+            await task.request("DELETE", f"{artifact['path']}/{artifact['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
@@ -98,7 +98,7 @@ async def end_restoration(db: Connection, stack_id: str) -> None:
     table = stacks.TABLE
     statement = sa.select(*table.c["id", "definition"]).where(table.c.id.in_(stacks.tree(stack_id)))
     for stack_row in await rows.fetch_all(db, statement):
-        if restore.of(stack_row["definition"]):
+        if restore.order_of(stack_row["definition"]):
             await rows.update(
                 db,
                 table,
@@ -110,6 +110,6 @@ async def end_restoration(db: Connection, stack_id: str) -> None:
 def _artifacts(resources: Row) -> Iterator[tuple[str, Row]]:
     """Yield (resource name, image or backup) for these and all nested resources."""
     for name, resource in resources.items():
-        if artifact := resource["resource_data"].get(HELD):
+        if artifact := resource["resource_data"].get(SNAPSHOT_KEY):
             yield name, artifact
         yield from _artifacts(resource.get("resources") or {})

@@ -110,13 +110,17 @@ def outcome(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
     }
 
 
-def filled(value: Any, key: str, values: Mapping[str, Any]) -> Any:
+def substitute_inputs(value: Any, key: str, values: Mapping[str, Any]) -> Any:
     """Replace each `{key: NAME}` in a structured config with the named value."""
     if isinstance(value, dict):
         if value.keys() == {key} and isinstance(value[key], str):
             return values.get(value[key])
-        return {name: filled(item, key, values) for name, item in value.items()}
-    return [filled(item, key, values) for item in value] if isinstance(value, list) else value
+        return {name: substitute_inputs(item, key, values) for name, item in value.items()}
+    return (
+        [substitute_inputs(item, key, values) for item in value]
+        if isinstance(value, list)
+        else value
+    )
 
 
 def text_of(config: Any) -> str:

@@ -18,7 +18,7 @@ from stackd.service import Service
 from stackd.tables import deployment, event, job, resource, stack
 from stackd.template import masking
 from stackd.template.definition import (
-    Facts,
+    PseudoParameters,
     ResolvedTemplate,
     StackDefinition,
     hidden_in,
@@ -33,24 +33,28 @@ CREATE, UPDATE, DELETE, ROLLBACK = "CREATE", "UPDATE", "DELETE", "ROLLBACK"
 CHECK, SUSPEND, RESUME = "CHECK", "SUSPEND", "RESUME"
 SNAPSHOT, RESTORE = "SNAPSHOT", "RESTORE"
 # Actions that neither create, update nor delete resources.
-ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
+STACK_ACTIONS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 # Failure reason for an interrupted action. It does not imply that the resource is unhealthy.
-BROKEN_OFF = "it was broken off"
+INTERRUPTED = "it was broken off"
 ADOPT = "ADOPT"  # Takes over existing resources.
 # A stack that has only a change set, or a resource that has not been found yet.
 INIT = "INIT"
-PAST = "past"  # Resource data key: the resource was replaced before the last update began.
+REPLACED_EARLIER = (
+    "past"  # Resource data key: the resource was replaced before the last update began.
+)
 # Resource data key: the resource was healthy when its deletion was rejected.
 UNTOUCHED = "untouched"
 # More keys in a resource's data.
-GONE_BEFORE = "gone_before"  # A group's removed member names when the update began.
-FORMER_NEEDS = "former_needs"  # Dependencies that only a nested stack's retired resources have.
+REMOVED_BEFORE_UPDATE = "gone_before"  # A group's removed member names when the update began.
+RETIRED_DEPENDENCIES = (
+    "former_needs"  # Dependencies that only a nested stack's retired resources have.
+)
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
 RELEASED = "released"  # The resource has detached its ports for a replacement.
 REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
 # Key in a stack's `previous_definition`: the time of the state to which a rollback returns.
 ROLLBACK_POINT_US = "rollback_point_us"
-FOR_EVER_S = 10 * 365 * 86_400
+NO_DEADLINE_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # Per project, excluding nested stacks.
 EVENTS_MAX = 1000  # Per stack.
@@ -104,7 +108,7 @@ def summary(definition: Row, *, hid: bool = False) -> Row:
     return {**brief, "hides": hid or bool(definition.get("secrets") or hidden_in(template))}
 
 
-async def hides(db: Connection, root_id: str) -> bool:
+async def has_hidden_parameters(db: Connection, root_id: str) -> bool:
     """Return True if a root stack or any nested stack has or had hidden parameters."""
     stack_rows = await rows.fetch_all(
         db, sa.select(TABLE.c.summary).where(TABLE.c.root_id == root_id)
@@ -118,18 +122,18 @@ def without_hidden(row: Row, reason: str) -> str:
     Every reader of the stack can see these messages.
     """
     secrets = secrets_of(load_definition(row["definition"]))
-    return str(masking.masked(reason, masking.Texts(secrets))) if secrets else reason
+    return str(masking.masked(reason, masking.SecretMatcher(secrets))) if secrets else reason
 
 
 async def get(db: Connection, stack_id: str) -> Row:
     """Return a stack by ID. Raises Fault 404 if it does not exist."""
     row = await rows.by_id(db, TABLE, stack_id)
     if row is None:
-        raise absent(stack_id)
+        raise not_found(stack_id)
     return row
 
 
-def absent(name: str) -> StackFault:
+def not_found(name: str) -> StackFault:
     """Return Heat's 404 error for a missing stack."""
     return StackFault(404, "EntityNotFound", f"The Stack ({name[:255]}) could not be found.")
 
@@ -172,15 +176,15 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
             text = f"You have reached the maximum stacks per tenant, {STACKS_MAX}."
             raise StackFault(403, "RequestLimitExceeded", text)
     brief = summary(row["definition"])
-    check_room = quota.check if row["owner_id"] is None else quota.check_within
+    check_room = quota.check if row["owner_id"] is None else quota.check_nested
     await check_room(db, row["project_id"], brief["bytes"])
     await rows.insert(db, TABLE, {**row, "summary": brief})
-    await note(db, service, row, None)
+    await record_event(db, service, row, None)
     if row["owner_id"] is None and row["status"] == IN_PROGRESS:
         await enqueue(db, service, row)
 
 
-def check_outermost(row: Row) -> None:
+def require_root_stack(row: Row) -> None:
     """Raise Fault 409 for a nested stack. Only root stacks have jobs and accept changes."""
     if row["owner_id"] is not None:
         raise StackFault(
@@ -195,7 +199,7 @@ async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = Fa
 
     With `anew`, add a job even if one exists, because that job is about to end.
     """
-    check_outermost(row)
+    require_root_stack(row)
     if anew or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
         job = Job(
@@ -204,7 +208,7 @@ async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = Fa
             row["root_id"],
             requester,
             service.now_us(),
-            FOR_EVER_S,
+            NO_DEADLINE_S,
         )
         await JOBS.add(db, job)
     await wake_worker(db, service, row["root_id"])
@@ -233,19 +237,22 @@ async def change(db: Connection, service: Service, row: Row, **columns: Any) -> 
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():
-        await note(db, service, after, None)
+        await record_event(db, service, after, None)
     return after
 
 
 async def set_rollback_point(db: Connection, stack_id: str) -> None:
     """Make the current resources of a stack tree the state to which a rollback returns."""
     for group in await groups_with_removals(db, stack_id):
-        del group["data"][GONE_BEFORE]
+        del group["data"][REMOVED_BEFORE_UPDATE]
         await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
     left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
     for resource_row in await rows.fetch_all(db, left):
         await rows.update(
-            db, RESOURCES, resource_row["id"], {"data": {**resource_row["data"], PAST: True}}
+            db,
+            RESOURCES,
+            resource_row["id"],
+            {"data": {**resource_row["data"], REPLACED_EARLIER: True}},
         )
 
 
@@ -255,10 +262,14 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
     statement = sa.select(columns.id, columns.data).where(
         columns.stack_id.in_(tree(stack_id)), columns.resolved_type == "OS::Heat::ResourceGroup"
     )
-    return [group for group in await rows.fetch_all(db, statement) if GONE_BEFORE in group["data"]]
+    return [
+        group
+        for group in await rows.fetch_all(db, statement)
+        if REMOVED_BEFORE_UPDATE in group["data"]
+    ]
 
 
-async def break_off(db: Connection, service: Service, owner_id: str) -> None:
+async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
     """Interrupt the work in progress in a failed stack and its nested stacks.
 
     The work resumes only with the next requested action.
@@ -274,19 +285,21 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
         db, table, columns, table.c.id.in_(waiting), table.c.status == IN_PROGRESS
     )
     in_stack_action = RESOURCES.c.action.in_(
-        ROUNDS
+        STACK_ACTIONS
     )  # Nothing polls these resources any more, and the next action must query them again.
-    ended = {"status": FAILED, "reason": BROKEN_OFF}
+    ended = {"status": FAILED, "reason": INTERRUPTED}
     await rows.update_where(db, RESOURCES, ended, *at_it, in_stack_action)
     for inner in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
         if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
             text = f"Stack {inner['action']} cancelled: the parent stack failed"
             changes = {"status": FAILED, "reason": text, "revision": inner["revision"] + 1}
             await change(db, service, inner, **changes)
-            await break_off(db, service, inner["id"])
+            await interrupt(db, service, inner["id"])
 
 
-async def note(db: Connection, service: Service, owner: Row, resource_row: Row | None) -> None:
+async def record_event(
+    db: Connection, service: Service, owner: Row, resource_row: Row | None
+) -> None:
     """Record an event for a stack, or for one of its resources."""
     number = int((await db.execute(LAST_EVENT, {"stack": owner["id"]})).scalar() or 0) + 1
     about = resource_row or owner
@@ -317,7 +330,7 @@ def with_files(row: Row, files: Mapping[str, str]) -> Row:
     return {**row, "definition": {**row["definition"], "files": files}}
 
 
-def facts_of(row: Row) -> Facts:
+def pseudo_parameters(row: Row) -> PseudoParameters:
     """Return the `OS::` pseudo parameters of a stack."""
     return {
         "OS::stack_name": row["name"],
@@ -331,10 +344,10 @@ def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
     return msgspec.convert(raw, StackDefinition)
 
 
-def design_of(row: Row) -> ResolvedTemplate:
+def resolve_template(row: Row) -> ResolvedTemplate:
     """Return a stack's resolved template. Raises TemplateFault if it is invalid."""
     return ResolvedTemplate(
-        load_definition(row["definition"]), facts_of(row), evaluate=Expressions()
+        load_definition(row["definition"]), pseudo_parameters(row), evaluate=Expressions()
     )
 
 
@@ -347,7 +360,7 @@ class Outputs(NamedTuple):
 
 def outputs(row: Row, resource_rows: Iterable[Row]) -> Outputs:
     """Evaluate a stack's outputs from its resources. This can be slow."""
-    return outputs_of(design_of(row), resource_rows)
+    return outputs_of(resolve_template(row), resource_rows)
 
 
 def outputs_of(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:

@@ -31,12 +31,12 @@ from stackd.db.stacks import (
     CREATE,
     DELETE,
     FAILED,
-    FORMER_NEEDS,
     IN_PROGRESS,
     RESOURCES,
+    RETIRED_DEPENDENCIES,
     ROLLBACK,
-    ROUNDS,
     SNAPSHOT,
+    STACK_ACTIONS,
     UNTOUCHED,
     UPDATE,
 )
@@ -44,14 +44,14 @@ from stackd.engine import retirement, rollback
 from stackd.engine.hooks import has_hook, is_paused_by_hook
 from stackd.engine.reconcile_pass import ReconcilePass, failure
 from stackd.engine.resource_state import (
+    dependencies_of,
     failures,
     is_converged,
-    is_going,
+    is_deleting,
     is_in_progress,
-    needs_of,
+    is_paused,
     pause_reason,
     unused_associations,
-    waits,
 )
 from stackd.engine.resource_updater import ResourceUpdater
 from stackd.engine.stack_actions import StackActionPass
@@ -60,12 +60,12 @@ from stackd.fault import (
     TemplateFault,
     report_internal_error,
 )
-from stackd.purge import remembered
+from stackd.purge import retained_definition
 from stackd.resources.base import NeedsAdmin, ResourceType
 from stackd.resources.nested import Nested
 from stackd.resources.registry import (
     is_broken,
-    kind_of,
+    resource_type_of,
 )
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
@@ -77,7 +77,7 @@ log = logging.getLogger("ringstack.stacks")
 CLEAN_UP = "CLEAN_UP"  # In-memory action of a nested stack that has retired resources to delete.
 
 
-LOOKS: Mapping[str, type[ReconcilePass]] = dict.fromkeys(ROUNDS, StackActionPass)
+PASSES: Mapping[str, type[ReconcilePass]] = dict.fromkeys(STACK_ACTIONS, StackActionPass)
 
 
 async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
@@ -99,7 +99,7 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
     done = False
     for stack_row in reversed(busy):  # Innermost stacks first.
         row = stacks.with_files(stack_row, root["definition"]["files"])
-        done |= await LOOKS.get(row["action"], ConvergePass)(service, row).at_all()
+        done |= await PASSES.get(row["action"], ConvergePass)(service, row).run_once()
     return done
 
 
@@ -109,7 +109,7 @@ class ConvergePass(ReconcilePass):
     async def act(self, resource_rows: list[Row]) -> None:
         """Poll the resources in progress, then start the operations that are ready."""
         for row in resource_rows:
-            if row["status"] == IN_PROGRESS and not await self._follow(row):
+            if row["status"] == IN_PROGRESS and not await self._poll_and_continue(row):
                 return
         resource_rows = [row for row in resource_rows if row["action"] != "GONE"]
         if self.stack["action"] == DELETE or self._is_create_rollback():
@@ -118,7 +118,7 @@ class ConvergePass(ReconcilePass):
         else:
             await self._converge(resource_rows)
 
-    async def _follow(self, row: Row) -> bool:
+    async def _poll_and_continue(self, row: Row) -> bool:
         """Poll a resource. Return False if its deletion failed, which ends the pass."""
         await self._poll_resource(row)
         if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._timed_out():
@@ -134,7 +134,7 @@ class ConvergePass(ReconcilePass):
     # -- Create and update ------------------------------------------------------------------------
 
     async def _converge(self, resource_rows: list[Row]) -> None:
-        design = await self.service.offload(stacks.design_of, self.stack)
+        design = await self.service.offload(stacks.resolve_template, self.stack)
         revision = self.stack["revision"]
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
         failed = failures(current.values(), revision)
@@ -178,8 +178,8 @@ class ConvergePass(ReconcilePass):
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
                     leaving.append(row)
-            elif isinstance(kind_of(row["resolved_type"], row["name"]), Nested) and (
-                row["physical_id"] in pending or FORMER_NEEDS in row["data"]
+            elif isinstance(resource_type_of(row["resolved_type"], row["name"]), Nested) and (
+                row["physical_id"] in pending or RETIRED_DEPENDENCIES in row["data"]
             ):
                 leaving.append({**row, "action": CLEAN_UP})
         return await self._remove(leaving)
@@ -195,9 +195,9 @@ class ConvergePass(ReconcilePass):
         nested |= {name: self.stack[name] for name in ("started_us", "timeout_min")}
         cleanup = NestedCleanup(self.service, nested, self)
         if await cleanup.run(resources):
-            if FORMER_NEEDS in row["data"]:
+            if RETIRED_DEPENDENCIES in row["data"]:
                 async with self.writing() as db:
-                    await retirement.forget_former_needs(db, row["id"])
+                    await retirement.drop_retired_dependencies(db, row["id"])
             row["action"] = "GONE"
         self.made_progress |= cleanup.made_progress
         if cleanup.failure:
@@ -206,7 +206,7 @@ class ConvergePass(ReconcilePass):
 
     async def commit(self, db: Connection, row: Row) -> None:
         """End the possibility of a rollback if removing `row` discards state."""
-        kind = kind_of(row["resolved_type"], row["name"])
+        kind = resource_type_of(row["resolved_type"], row["name"])
         if isinstance(kind, Nested) or not kind.only_waits:
             await retirement.commit_update(db, self.stack)
 
@@ -228,14 +228,18 @@ class ConvergePass(ReconcilePass):
         """
         revision = self.stack["revision"]
         places = {name: at for at, name in enumerate(design.resources) if name not in settled}
-        order = graphlib.TopologicalSorter({name: design.needs[name] - settled for name in places})
+        order = graphlib.TopologicalSorter(
+            {name: design.dependencies[name] - settled for name in places}
+        )
         order.prepare()
         while wave := [
             name
             for name in sorted(order.get_ready(), key=places.__getitem__)
             if not is_in_progress(current.get(name), revision)
-            and not waits(current.get(name), revision)
-            and not self._pauses(current.get(name), (current[need] for need in design.needs[name]))
+            and not is_paused(current.get(name), revision)
+            and not self._must_pause(
+                current.get(name), (current[need] for need in design.dependencies[name])
+            )
         ]:
             for name in wave:
                 await updater.start(design, design.resources[name], current.get(name))
@@ -252,7 +256,7 @@ class ConvergePass(ReconcilePass):
                 return
             design.reset_budget(Expressions())
 
-    def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
+    def _must_pause(self, row: Row | None, before: Iterable[Row]) -> bool:
         """Return True if a group member must pause after its predecessors.
 
         There is no pause if the group only grows or nothing has changed.
@@ -267,14 +271,14 @@ class ConvergePass(ReconcilePass):
 
     async def _poll_resource(self, row: Row) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
-        kind = kind_of(row["resolved_type"], row["name"])
+        kind = resource_type_of(row["resolved_type"], row["name"])
         task = self.context_for(row)
         try:
             if row["action"] == DELETE:
                 if await kind.is_deleted(task) and not await is_paused_by_hook(
                     self, "post-delete", row, row
                 ):
-                    await self._forget(row)
+                    await self._delete_row(row)
                 return
             if not await kind.check_create_complete(task):
                 return
@@ -289,7 +293,7 @@ class ConvergePass(ReconcilePass):
             async with self.writing() as db:
                 await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
                 if is_held:
-                    await stacks.note(
+                    await stacks.record_event(
                         db, self.service, self.stack, {**row, "reason": pause_reason(hook)}
                     )
         except Refused as error:
@@ -307,9 +311,9 @@ class ConvergePass(ReconcilePass):
 
         Return True once all are gone. Further batches start while deletions complete immediately.
         """
-        needs = {row["id"]: needs_of(row) for row in leaving}
+        needs = {row["id"]: dependencies_of(row) for row in leaving}
         users = Counter(name for names in needs.values() for name in names)
-        started = {row["id"] for row in leaving if is_going(row)}
+        started = {row["id"] for row in leaving if is_deleting(row)}
         while leaving:
             # Dependencies from two revisions can form a cycle. Then try all, and let their services
             # enforce the order.
@@ -322,7 +326,7 @@ class ConvergePass(ReconcilePass):
                 if not await self._start_delete(row):
                     return False
             for row in wave:
-                if is_going(row) and not await self._follow(row):
+                if is_deleting(row) and not await self._poll_and_continue(row):
                     return False
                 if row["action"] == "GONE":
                     users.subtract(needs[row["id"]])
@@ -336,13 +340,13 @@ class ConvergePass(ReconcilePass):
         reason = ""  # Why the resource cannot be deleted yet.
         try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
-                await self._forget(row, stays=row["physical_id"] is not None)
+                await self._delete_row(row, stays=row["physical_id"] is not None)
             elif await is_paused_by_hook(self, "pre-delete", row, row):
                 reason = "the pre-delete hook was not cleared in time"
             else:
-                await self._begin_removal(kind_of(row["resolved_type"], row["name"]), row)
+                await self._begin_removal(resource_type_of(row["resolved_type"], row["name"]), row)
         except NotFound:
-            await self._forget(row)
+            await self._delete_row(row)
         # The resource is still in use, possibly only briefly.
         except (Conflict, Unavailable) as error:
             reason = error.message
@@ -368,7 +372,7 @@ class ConvergePass(ReconcilePass):
 
     async def _begin_removal(self, kind: ResourceType, row: Row) -> None:
         if row["deletion_policy"] == "Snapshot":
-            await self._copy(kind, row)
+            await self._snapshot_before_delete(kind, row)
         async with self.writing() as db:
             task = self.context_for(await self.current(db, row))
             await kind.remove(task)
@@ -376,12 +380,12 @@ class ConvergePass(ReconcilePass):
             columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)
-            await stacks.note(db, self.service, self.stack, {**row, **columns})
+            await stacks.record_event(db, self.service, self.stack, {**row, **columns})
             await self.commit(db, row)
         row |= columns
         self.made_progress = True
 
-    async def _copy(self, kind: ResourceType, row: Row) -> None:
+    async def _snapshot_before_delete(self, kind: ResourceType, row: Row) -> None:
         """Take the image or backup that the Snapshot deletion policy retains.
 
         Raises:
@@ -405,16 +409,18 @@ class ConvergePass(ReconcilePass):
         if not is_copied:
             raise Conflict("Busy", "its snapshot is still in progress")
 
-    async def _forget(self, row: Row, *, stays: bool = False) -> None:
+    async def _delete_row(self, row: Row, *, stays: bool = False) -> None:
         """Delete the row of a resource that is gone or, with `stays`, is retained."""
         gone = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
         async with self.writing() as db:
             if stays:
                 with contextlib.suppress(NotFound):
-                    await kind_of(row["resolved_type"], row["name"]).release(self.context_for(row))
+                    await resource_type_of(row["resolved_type"], row["name"]).release(
+                        self.context_for(row)
+                    )
                 await self.commit(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
-            await stacks.note(db, self.service, self.stack, gone)
+            await stacks.record_event(db, self.service, self.stack, gone)
         row["action"] = "GONE"
         self.made_progress = True
 
@@ -427,7 +433,7 @@ class ConvergePass(ReconcilePass):
     async def _fail(self, failed: list[Row], reason: str = "") -> None:
         """Fail the stack with the first failure's reason, and roll back if enabled."""
         async with self.writing() as db:
-            await stacks.break_off(db, self.service, self.stack["id"])
+            await stacks.interrupt(db, self.service, self.stack["id"])
         action = self.stack["action"]
         failure_reason = (
             failure(action, failed[0], failed[0]["reason"])
@@ -456,10 +462,10 @@ class ConvergePass(ReconcilePass):
 
         For example, a server had no floating IP yet when it became ready.
         """
-        for name in sorted(design.told & current.keys()):
+        for name in sorted(design.output_resources & current.keys()):
             row = current[name]
             try:
-                attributes = await kind_of(row["resolved_type"], name).get_attributes(
+                attributes = await resource_type_of(row["resolved_type"], name).get_attributes(
                     self.context_for(row)
                 )
                 if attributes != row["attributes"]:
@@ -493,12 +499,12 @@ class ConvergePass(ReconcilePass):
         """Finish the deletion or rollback of a stack that has no resources left."""
         async with self.writing() as db:
             await exports.remove(db, self.stack["id"])
-            await change_sets.forget(db, self.stack["id"])
+            await change_sets.delete_for_stack(db, self.stack["id"])
         gone: Row = {}
         if self.stack["action"] == DELETE:
             if not await self._remove_snapshots():
                 return
-            remaining_definition = remembered(self.stack["definition"])
+            remaining_definition = retained_definition(self.stack["definition"])
             gone = {
                 "deleted_us": self.service.now_us(),
                 "definition": remaining_definition,
@@ -538,7 +544,11 @@ class NestedCleanup(ConvergePass):
     async def run(self, resources: list[Row]) -> bool:
         """Advance the cleanup. Return True once no retired resource is left."""
         for row in resources:
-            if row["replaced"] and row["status"] == IN_PROGRESS and not await self._follow(row):
+            if (
+                row["replaced"]
+                and row["status"] == IN_PROGRESS
+                and not await self._poll_and_continue(row)
+            ):
                 return False
         return await self._clean_up([row for row in resources if row["action"] != "GONE"], set())
 

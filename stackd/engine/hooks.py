@@ -39,6 +39,8 @@ async def is_paused_by_hook(
             else:
                 new_data = {**(await reconcile.current(db, row))["data"], "hook": hook_marker}
                 await rows.update(db, RESOURCES, row["id"], {"data": new_data})
-            await stacks.note(db, reconcile.service, reconcile.stack, {**row, "reason": text})
+            await stacks.record_event(
+                db, reconcile.service, reconcile.stack, {**row, "reason": text}
+            )
         reconcile.made_progress = True
     return True

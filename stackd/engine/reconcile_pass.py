@@ -37,8 +37,10 @@ OWNER_HAS_NO_ROLE = (
     "The stack owner no longer has a role in this project. Update or delete the stack as a "
     "project member to take ownership."
 )
-ASKED = ("revision", "action", "status")
-STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
+STATE_COLUMNS = ("revision", "action", "status")
+STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
+    stacks.TABLE.c.id == sa.bindparam("stack_id")
+)
 
 
 class Superseded(Exception):
@@ -53,7 +55,7 @@ class ReconcilePass:
         self.made_progress = False
         self._until_us = service.now_us() + TIME_SLICE_US
 
-    async def at_all(self) -> bool:
+    async def run_once(self) -> bool:
         """Run the pass and return True if it made progress."""
         owner = self.stack["project_id"], self.stack["user_id"]
         async with self.service.database.read() as db:
@@ -92,7 +94,7 @@ class ReconcilePass:
         """
         async with self.service.database.together() as db:
             now = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
-            if now != {name: self.stack[name] for name in ASKED}:
+            if now != {name: self.stack[name] for name in STATE_COLUMNS}:
                 raise Superseded
             yield db
 
@@ -103,7 +105,7 @@ class ReconcilePass:
             Superseded: The resource's revision, action or status has changed.
         """
         now = await rows.by_id(db, RESOURCES, row["id"])
-        if now is None or any(now[name] != row[name] for name in ASKED):
+        if now is None or any(now[name] != row[name] for name in STATE_COLUMNS):
             raise Superseded
         return now
 
@@ -137,7 +139,7 @@ class ReconcilePass:
         columns["updated_us"] = self.service.now_us()
         row |= columns
         await rows.update(db, RESOURCES, row["id"], columns)
-        await stacks.note(db, self.service, self.stack, row)
+        await stacks.record_event(db, self.service, self.stack, row)
         self.made_progress = True
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:

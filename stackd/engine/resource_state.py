@@ -9,19 +9,19 @@ from stackd.db.stacks import (
     COMPLETE,
     DELETE,
     FAILED,
-    FORMER_NEEDS,
     IN_PROGRESS,
     REJECTED,
+    RETIRED_DEPENDENCIES,
     UPDATE,
 )
 from stackd.resources.registry import (
-    kind_of,
+    resource_type_of,
 )
 
 
-def needs_of(row: Row) -> set[str]:
+def dependencies_of(row: Row) -> set[str]:
     """Return the names of the resources that must outlive `row` and its retired resources."""
-    return {*row["requires"], *row["data"].get(FORMER_NEEDS, ())}
+    return {*row["requires"], *row["data"].get(RETIRED_DEPENDENCIES, ())}
 
 
 def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
@@ -29,11 +29,11 @@ def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
 
     A later nested stack may need their volume or address, and a rollback can create them again.
     """
-    needed = {name for row in resources for name in needs_of(row)}
+    needed = {name for row in resources for name in dependencies_of(row)}
     return [
         row
         for row in dropped
-        if kind_of(row["resolved_type"], row["name"]).is_association
+        if resource_type_of(row["resolved_type"], row["name"]).is_association
         and row["deletion_policy"] == "Delete"
         and row["name"] not in needed
     ]
@@ -56,7 +56,7 @@ def pause_reason(hook: str) -> str:
     return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
 
 
-def waits(row: Row | None, revision: int) -> bool:
+def is_paused(row: Row | None, revision: int) -> bool:
     """Return True if a create or update hook still pauses a resource.
 
     Such a resource does not need to be evaluated again.
@@ -72,15 +72,17 @@ def waits(row: Row | None, revision: int) -> bool:
 
 def is_converged(row: Row, revision: int) -> bool:
     """Return True if a resource matches `revision`, so that its dependents can start."""
-    return row["status"] == COMPLETE and row["revision"] == revision and not waits(row, revision)
+    return (
+        row["status"] == COMPLETE and row["revision"] == revision and not is_paused(row, revision)
+    )
 
 
-def is_half_changed(row: Row) -> bool:
+def is_partly_updated(row: Row) -> bool:
     """Return True if an update failed on a resource that physically exists."""
     return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
 
 
-def is_going(row: Row) -> bool:
+def is_deleting(row: Row) -> bool:
     """Return True if the deletion of a resource is in progress."""
     return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
 
@@ -94,4 +96,7 @@ def is_in_progress(row: Row | None, revision: int) -> bool:
         return False
     if row["action"] == DELETE:
         return True
-    return row["revision"] == revision or not kind_of(row["resolved_type"], row["name"]).only_waits
+    return (
+        row["revision"] == revision
+        or not resource_type_of(row["resolved_type"], row["name"]).only_waits
+    )

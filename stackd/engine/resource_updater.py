@@ -20,13 +20,13 @@ from stackd.db.stacks import (
     CHECK,
     CREATE,
     FAILED,
-    FORMER_NEEDS,
     IN_PROGRESS,
     INIT,
     NEEDS_UPDATE,
     REJECTED,
     RELEASED,
     RESOURCES,
+    RETIRED_DEPENDENCIES,
     ROLLBACK,
     UPDATE,
 )
@@ -34,8 +34,8 @@ from stackd.engine import retirement
 from stackd.engine.hooks import is_paused_by_hook
 from stackd.engine.reconcile_pass import ReconcilePass
 from stackd.engine.resource_state import (
-    is_half_changed,
-    needs_of,
+    dependencies_of,
+    is_partly_updated,
 )
 from stackd.engine.stack_actions import drift, exists
 from stackd.fault import (
@@ -51,9 +51,9 @@ from stackd.resources.registry import (
     check_external,
     check_supported,
     is_broken,
-    kind_of,
     plan_update,
     properties_of,
+    resource_type_of,
 )
 from stackd.restore import MARK
 from stackd.template.definition import ResolvedTemplate
@@ -105,7 +105,7 @@ class ResourceUpdater:
         """Start creating or updating a resource. A rejected request fails the resource."""
         name = definition.name
         target = design.environment.type_of(name, definition.type)
-        fresh = self._new_row(definition, target, design.needs[name])
+        fresh = self._new_row(definition, target, design.dependencies[name])
         try:
             target, kind, properties = await self._service.offload(properties_of, design, name)
             if row is not None:
@@ -143,7 +143,7 @@ class ResourceUpdater:
             if not await is_paused_by_hook(self._pass, "pre-create", fresh, row):
                 await self._replace(design, kind, fresh, row)
             return
-        if is_half_changed(row) and await self._was_deleted_externally(row):
+        if is_partly_updated(row) and await self._was_deleted_externally(row):
             return
         task = self._pass.context_for(row)
         live = await drift(design, task, target)
@@ -178,7 +178,7 @@ class ResourceUpdater:
             if not await self._reclaim_ports(row):
                 return
             changes = dict.fromkeys(kind.reapplied, IN_PLACE) | changes
-        owed = restored if restore.is_owed(restored, row) else {}
+        owed = restored if restore.is_pending(restored, row) else {}
         await self._update(kind, row, fresh, changes, owed)
 
     async def _replace(
@@ -221,15 +221,15 @@ class ResourceUpdater:
             data = (await self._pass.current(db, row))["data"]
             data[REJECTED] = [self._stack["revision"], reason]
             await rows.update(db, RESOURCES, row["id"], {"data": data})
-            await stacks.note(db, self._service, self._stack, event)
+            await stacks.record_event(db, self._service, self._stack, event)
         self._pass.made_progress = True
 
     async def _was_deleted_externally(self, row: Row) -> bool:
         """Return True if a resource was deleted out of band, and mark it for replacement."""
-        if not exists(row) and not is_half_changed(row):
+        if not exists(row) and not is_partly_updated(row):
             return False
         try:
-            await kind_of(row["resolved_type"], row["name"]).live_properties(
+            await resource_type_of(row["resolved_type"], row["name"]).live_properties(
                 self._pass.context_for(row)
             )
         except NotFound as error:
@@ -271,7 +271,7 @@ class ResourceUpdater:
         """
         if row["physical_id"] is None:
             return True
-        kind = kind_of(row["resolved_type"], row["name"])
+        kind = resource_type_of(row["resolved_type"], row["name"])
         try:
             async with self._pass.writing() as db:
                 if await kind.release_for_replacement(self._pass.context_for(row)):
@@ -309,7 +309,7 @@ class ResourceUpdater:
             elif before is not None:
                 await rows.update(db, RESOURCES, before["id"], {"replaced": True})
             await rows.insert(db, RESOURCES, fresh)
-            await stacks.note(db, self._service, self._stack, fresh)
+            await stacks.record_event(db, self._service, self._stack, fresh)
         self._pass.made_progress = True
 
     async def _adopt(self, kind: ResourceType, row: Row, fresh: Row) -> None:
@@ -332,7 +332,7 @@ class ResourceUpdater:
             task.data |= more
             columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
             await rows.update(db, RESOURCES, row["id"], columns)
-            await stacks.note(db, self._service, self._stack, {**row, **columns})
+            await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
     async def _update(
@@ -351,7 +351,7 @@ class ResourceUpdater:
             "resolved_type",
             "type",
         }
-        if kind.for_admins and not admins_of(self._stack):
+        if kind.admin_only and not admins_of(self._stack):
             # A user without permission to delete the resource may not change its deletion policy.
             copied_columns -= {"deletion_policy"}
         columns = {name: fresh[name] for name in (*copied_columns, "properties")}
@@ -371,8 +371,10 @@ class ResourceUpdater:
             task.data |= more
             for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
                 task.data.pop(flag, None)
-            if isinstance(kind, Nested) and (former := needs_of(now) - set(fresh["requires"])):
-                task.data[FORMER_NEEDS] = sorted(former)
+            if isinstance(kind, Nested) and (
+                former := dependencies_of(now) - set(fresh["requires"])
+            ):
+                task.data[RETIRED_DEPENDENCIES] = sorted(former)
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})
                 task.data |= {MARK: owed["mark"]} if owed else {}
@@ -384,7 +386,7 @@ class ResourceUpdater:
             columns["data"] = task.data
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:
-                await stacks.note(db, self._service, self._stack, {**row, **columns})
+                await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
     async def _record_failure(self, fresh: Row, row: Row | None, reason: str) -> None:
@@ -399,5 +401,5 @@ class ResourceUpdater:
                 failed["action"] = row["action"] if is_none else UPDATE
                 fresh = {**row, **failed}
                 await rows.update(db, RESOURCES, row["id"], failed)
-            await stacks.note(db, self._service, self._stack, fresh)
+            await stacks.record_event(db, self._service, self._stack, fresh)
         self._pass.made_progress = True

@@ -16,11 +16,11 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd import restore
 from stackd.db import stacks
-from stackd.db.stacks import DELETE, PAST, RESOURCES
+from stackd.db.stacks import DELETE, REPLACED_EARLIER, RESOURCES
 from stackd.resources import references
 from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, kind_of, plan_update
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.registry import is_broken, plan_update, resource_type_of
+from stackd.resources.rest_resource import RestResource
 
 # Key in a root stack's `previous_definition`: the revision that can no longer be rolled back.
 COMMITTED = "committed_revision"
@@ -38,9 +38,9 @@ async def health_problem(task: ResourceContext) -> str:
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
     """
-    kind = kind_of(task.row["resolved_type"], task.row["name"])
+    kind = resource_type_of(task.row["resolved_type"], task.row["name"])
     try:
-        if isinstance(kind, ApiKind):
+        if isinstance(kind, RestResource):
             await kind.check(task)
         else:
             await kind.live_properties(task)
@@ -65,7 +65,7 @@ async def find_reusable(
         restored: The entry for this resource in a snapshot that is being restored, or {}.
         exact: Whether to skip the resources that need an in-place update.
     """
-    if restore.HELD in restored:  # The contents must come from the snapshot.
+    if restore.SNAPSHOT_KEY in restored:  # The contents must come from the snapshot.
         return None
     target, properties = requested["resolved_type"], requested["properties"]
     matches: list[tuple[bool, ResourceContext]] = []
@@ -85,7 +85,7 @@ async def find_reusable(
 async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
     """Make `retired` the current resource of its name, and retire `current`."""
     data = dict(retired["data"])
-    is_rollback_target = not data.pop(PAST, False)
+    is_rollback_target = not data.pop(REPLACED_EARLIER, False)
     await rows.update(db, RESOURCES, retired["id"], {"replaced": False, "data": data})
     if current is None:
         return
@@ -93,7 +93,7 @@ async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
         await rows.delete(db, RESOURCES, RESOURCES.c.id == current["id"])
         return
     # If the update began with `retired`, a rollback must not exchange the two again.
-    data = {**current["data"], PAST: True} if is_rollback_target else current["data"]
+    data = {**current["data"], REPLACED_EARLIER: True} if is_rollback_target else current["data"]
     await rows.update(db, RESOURCES, current["id"], {"replaced": True, "data": data})
 
 
@@ -112,10 +112,10 @@ async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
     return pending
 
 
-async def forget_former_needs(db: Connection, row_id: str) -> None:
+async def drop_retired_dependencies(db: Connection, row_id: str) -> None:
     """Drop the extra dependencies of a nested stack whose retired resources are deleted."""
     row = await rows.by_id(db, RESOURCES, row_id)
-    if row is not None and row["data"].pop(stacks.FORMER_NEEDS, None):
+    if row is not None and row["data"].pop(stacks.RETIRED_DEPENDENCIES, None):
         await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
 
 

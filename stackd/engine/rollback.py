@@ -9,7 +9,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.db.stacks import PAST
+from stackd.db.stacks import REPLACED_EARLIER
 from stackd.resources.registry import is_broken
 
 
@@ -29,8 +29,8 @@ async def restore_replaced(
     changed_stacks = set()
     for new in resource_rows:
         older = others[new["stack_id"], new["name"]]
-        if not new["replaced"] and goes(new, older) and (before := _before(older)):
-            data = {key: value for key, value in before["data"].items() if key != PAST}
+        if not new["replaced"] and goes(new, older) and (before := _original_resource(older)):
+            data = {key: value for key, value in before["data"].items() if key != REPLACED_EARLIER}
             await rows.update(db, table, new["id"], {"replaced": True})
             await rows.update(db, table, before["id"], {"replaced": False, "data": data})
             changed_stacks.add(new["stack_id"])
@@ -48,13 +48,13 @@ async def _require_update(db: Connection, resources: list[Row], stack_ids: set[s
             stack_ids.add(row["stack_id"])
 
 
-def _before(older: list[Row]) -> Row | None:
+def _original_resource(older: list[Row]) -> Row | None:
     """Return the resource that the last update began with, if it is healthy.
 
     Otherwise, return the newest healthy earlier one, or None.
     """
-    first = [row for row in older if PAST not in row["data"]][:1]
-    candidates = first + [row for row in reversed(older) if PAST in row["data"]]
+    first = [row for row in older if REPLACED_EARLIER not in row["data"]][:1]
+    candidates = first + [row for row in reversed(older) if REPLACED_EARLIER in row["data"]]
     well = (row for row in candidates if row["action"] != stacks.DELETE and not is_broken(row))
     return next(well, None)
 
@@ -62,9 +62,9 @@ def _before(older: list[Row]) -> Row | None:
 async def undo(db: Connection, stack_id: str) -> None:
     """Revert the replacements and group removals of an update before its rollback."""
     await restore_replaced(
-        db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older)
+        db, stack_id, lambda _, older: any(REPLACED_EARLIER not in row["data"] for row in older)
     )
     for group in await stacks.groups_with_removals(db, stack_id):
-        group["data"]["gone"] = group["data"].pop(stacks.GONE_BEFORE)
+        group["data"]["gone"] = group["data"].pop(stacks.REMOVED_BEFORE_UPDATE)
         group["data"][stacks.NEEDS_UPDATE] = True
         await rows.update(db, stacks.RESOURCES, group["id"], {"data": group["data"]})

@@ -17,8 +17,8 @@ from stackd.db.stacks import (
     IN_PROGRESS,
     INIT,
     RESOURCES,
-    ROUNDS,
     SNAPSHOT,
+    STACK_ACTIONS,
     SUSPEND,
 )
 from stackd.engine.reconcile_pass import ReconcilePass, failure
@@ -27,7 +27,7 @@ from stackd.fault import (
     report_internal_error,
 )
 from stackd.resources.base import NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, is_same_type, kind_of
+from stackd.resources.registry import is_broken, is_same_type, resource_type_of
 from stackd.template.definition import ResolvedTemplate
 
 log = logging.getLogger("ringstack.stacks")
@@ -43,13 +43,13 @@ class StackActionPass(ReconcilePass):
         existing = [row for row in resource_rows if exists(row) or row["revision"] == revision]
         for row in existing:
             if row["revision"] == revision and row["status"] == IN_PROGRESS:
-                await self._see_after(row)
+                await self._poll_action(row)
         waiting = {
             row["name"]
             for row in existing
             if row["revision"] != revision or row["status"] == IN_PROGRESS
         }
-        first = _first(existing, backwards=action == SUSPEND)
+        first = _predecessors(existing, backwards=action == SUSPEND)
         left = [row for row in existing if row["revision"] != revision]
         while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
             left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
@@ -57,7 +57,7 @@ class StackActionPass(ReconcilePass):
                 await self._begin(row)
             for row in wave:
                 if row["status"] == IN_PROGRESS:
-                    await self._see_after(row)
+                    await self._poll_action(row)
                 if row["revision"] == revision and row["status"] != IN_PROGRESS:
                     waiting.remove(row["name"])
             if self._time_slice_expired():
@@ -87,7 +87,7 @@ class StackActionPass(ReconcilePass):
             if self.stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self.service, self.stack, status, reason)
             elif status == FAILED:
-                await stacks.break_off(db, self.service, self.stack["id"])
+                await stacks.interrupt(db, self.service, self.stack["id"])
             await super()._set_stack_status(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
@@ -96,10 +96,12 @@ class StackActionPass(ReconcilePass):
         try:
             async with self.writing() as db:
                 task = self.context_for(await self.current(db, row))
-                await kind_of(row["resolved_type"], row["name"]).act(task, columns["action"])
+                await resource_type_of(row["resolved_type"], row["name"]).act(
+                    task, columns["action"]
+                )
                 columns["data"] = task.data
                 await rows.update(db, RESOURCES, row["id"], columns)
-                await stacks.note(db, self.service, self.stack, {**row, **columns})
+                await stacks.record_event(db, self.service, self.stack, {**row, **columns})
             row |= columns
             self.made_progress = True
         except Unavailable as error:
@@ -110,9 +112,9 @@ class StackActionPass(ReconcilePass):
             columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
             await self.set_resource_status(row, **columns)
 
-    async def _see_after(self, row: Row) -> None:
+    async def _poll_action(self, row: Row) -> None:
         try:
-            if await kind_of(row["resolved_type"], row["name"]).check_action_complete(
+            if await resource_type_of(row["resolved_type"], row["name"]).check_action_complete(
                 self.context_for(row), row["action"]
             ):
                 well = {"marked": False} if row["data"].get("marked") else None
@@ -126,7 +128,7 @@ class StackActionPass(ReconcilePass):
             await self.set_resource_status(row, status=FAILED, reason=reason)
 
 
-def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
     """Return the names of the resources that must precede each resource."""
     predecessors = defaultdict[str, set[str]](set)
     for row in resource_rows:
@@ -147,7 +149,7 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
     row = task.row
     is_asked = design.converges and exists(row) and not is_broken(row)
     is_asked = is_asked and is_same_type(row["resolved_type"], target)
-    return await kind_of(target, row["name"]).live_properties(task) if is_asked else {}
+    return await resource_type_of(target, row["name"]).live_properties(task) if is_asked else {}
 
 
 def exists(row: Row) -> bool:
@@ -155,5 +157,7 @@ def exists(row: Row) -> bool:
 
     A resource with a failed or unfinished change does not count.
     """
-    is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
+    is_whole = row["status"] == COMPLETE or (
+        row["status"] == FAILED and row["action"] in STACK_ACTIONS
+    )
     return is_whole and row["physical_id"] is not None and row["action"] != INIT

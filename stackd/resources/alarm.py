@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 from stackd.db.stacks import RESUME, SUSPEND
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType, not_built
-from stackd.resources.rest_resource import ApiKind, service_attributes
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType, not_implemented
+from stackd.resources.rest_resource import RestResource, service_attributes
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
 URLS = Property("list", change=IN_PLACE, description="URLs that are notified of the alarm state")
@@ -21,22 +21,22 @@ COMMON = {
     "enabled": Property("boolean", default=True, change=IN_PLACE),
     "time_constraints": Property("list", default=[], change=IN_PLACE),
     "severity": Property(default="low", change=IN_PLACE, allowed=("low", "moderate", "critical")),
-    **not_built("alarm_queues", "ok_queues", "insufficient_data_queues"),
+    **not_implemented("alarm_queues", "ok_queues", "insufficient_data_queues"),
 }
-COMPARED = {
+COMPARISON_PROPERTIES = {
     "comparison_operator": Property(change=IN_PLACE, allowed=COMPARISONS),
     "threshold": Property("number", required=True, change=IN_PLACE),
 }
-MEASURED = {
-    **COMPARED,
+METRIC_PROPERTIES = {
+    **COMPARISON_PROPERTIES,
     "evaluation_periods": Property("integer", change=IN_PLACE),
     "granularity": Property("integer", change=IN_PLACE),
     "aggregation_method": Property(change=IN_PLACE),
 }
-NEEDED = Property(required=True, change=IN_PLACE)
+REQUIRED = Property(required=True, change=IN_PLACE)
 
 
-class Alarm(ApiKind):
+class Alarm(RestResource):
     """Base class for Aodh alarms. The properties in `rule` form the alarm's rule."""
 
     path = "/alarming/v2/alarms"
@@ -45,14 +45,14 @@ class Alarm(ApiKind):
     rule: ClassVar[Mapping[str, Property]]
     attributes: ClassVar = service_attributes("state", "state_reason", "show")
 
-    def ruled(self, values: Mapping[str, Any]) -> Any:
+    def build_rule(self, values: Mapping[str, Any]) -> Any:
         """Build the alarm's rule from its properties."""
         return {name: values[name] for name in self.rule if values.get(name) is not None}
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the complete request body for the alarm."""
         common = {name: properties[name] for name in COMMON if properties.get(name) is not None}
-        rule = self.ruled(properties)
+        rule = self.build_rule(properties)
         return {
             **common,
             "name": task.generated_name(),
@@ -61,17 +61,17 @@ class Alarm(ApiKind):
         }
 
     async def create(self, task: ResourceContext) -> str:
-        alarm = await self.ask(task, "POST", self.path, await self.body(task, task.properties))
+        alarm = await self.request(task, "POST", self.path, await self.body(task, task.properties))
         return str(alarm["alarm_id"])
 
-    async def seen(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, task: ResourceContext) -> dict[str, Any]:
         """Fetch the alarm from Aodh. Raises NotFound."""
-        alarm: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}")
+        alarm: dict[str, Any] = await self.request(task, "GET", f"{self.path}/{task.id}")
         return alarm
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
-        alarm = await self.seen(task)
+        alarm = await self.show(task)
         now = {**alarm[f"{self.kind}_rule"], **alarm}
         template_values = task.properties
         return {
@@ -84,8 +84,8 @@ class Alarm(ApiKind):
         await self._put(task, await self.body(task, task.properties))
 
     async def _put(self, task: ResourceContext, body: Mapping[str, Any]) -> None:
-        state = (await self.seen(task))["state"]
-        await self.ask(task, "PUT", f"{self.path}/{task.id}", {**body, "state": state})
+        state = (await self.show(task))["state"]
+        await self.request(task, "PUT", f"{self.path}/{task.id}", {**body, "state": state})
 
     async def act(self, task: ResourceContext, action: str) -> None:
         """Disable the alarm on suspend and restore its `enabled` setting on resume."""
@@ -116,14 +116,14 @@ class Composite(Alarm):
             )
         return validated
 
-    def ruled(self, values: Mapping[str, Any]) -> Any:
+    def build_rule(self, values: Mapping[str, Any]) -> Any:
         """Convert the composite rule to Aodh's format."""
         rule = values["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the current property values, with the rule in the template's format."""
-        alarm = await self.seen(task)
+        alarm = await self.show(task)
         operator, rules = next(iter(alarm["composite_rule"].items()))
         now = {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
         template_values = task.properties
@@ -147,7 +147,7 @@ class PrometheusAlarm(Alarm):
     """OS::Aodh::PrometheusAlarm: a threshold alarm on a Prometheus query."""
 
     kind = "prometheus"
-    rule: ClassVar = {"query": NEEDED, **COMPARED}
+    rule: ClassVar = {"query": REQUIRED, **COMPARISON_PROPERTIES}
     properties: ClassVar = {**rule, **COMMON}
 
 
@@ -155,7 +155,12 @@ class ResourceAlarm(Alarm):
     """OS::Aodh::GnocchiResourcesAlarm: a threshold alarm on one resource's metric."""
 
     kind = "gnocchi_resources_threshold"
-    rule: ClassVar = {"metric": NEEDED, "resource_id": NEEDED, "resource_type": NEEDED, **MEASURED}
+    rule: ClassVar = {
+        "metric": REQUIRED,
+        "resource_id": REQUIRED,
+        "resource_type": REQUIRED,
+        **METRIC_PROPERTIES,
+    }
     properties: ClassVar = {**rule, **COMMON}
 
 
@@ -163,7 +168,10 @@ class MetricsAlarm(Alarm):
     """OS::Aodh::GnocchiAggregationByMetricsAlarm: an alarm on aggregated metrics."""
 
     kind = "gnocchi_aggregation_by_metrics_threshold"
-    rule: ClassVar = {"metrics": Property("list", required=True, change=IN_PLACE), **MEASURED}
+    rule: ClassVar = {
+        "metrics": Property("list", required=True, change=IN_PLACE),
+        **METRIC_PROPERTIES,
+    }
     properties: ClassVar = {**rule, **COMMON}
 
 
@@ -171,7 +179,12 @@ class ResourcesAlarm(Alarm):
     """OS::Aodh::GnocchiAggregationByResourcesAlarm: an alarm across resources."""
 
     kind = "gnocchi_aggregation_by_resources_threshold"
-    rule: ClassVar = {"metric": NEEDED, "query": NEEDED, "resource_type": NEEDED, **MEASURED}
+    rule: ClassVar = {
+        "metric": REQUIRED,
+        "query": REQUIRED,
+        "resource_type": REQUIRED,
+        **METRIC_PROPERTIES,
+    }
     properties: ClassVar = {**rule, **COMMON}
 
 

@@ -15,7 +15,7 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
-from stackd.template.hot import nearest
+from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN, has_unknown
 
 TAGS = Property("list", default=[], change=IN_PLACE)
@@ -27,7 +27,7 @@ def tags_of(values: Mapping[str, Any]) -> dict[str, str]:
     tags = {}
     for tag in raw_tags if isinstance(raw_tags, list) else ():
         if isinstance(tag, dict):
-            parts(tag, ("Key", "Value", "PropagateAtLaunch"), "Tags")
+            checked_map(tag, ("Key", "Value", "PropagateAtLaunch"), "Tags")
             tags[str(tag.get("Key"))] = tag.get("Value", "")
     return tags
 
@@ -39,7 +39,7 @@ def name_and_tags(values: Mapping[str, Any]) -> dict[str, Any]:
     return fields | ({"name": tags["Name"]} if tags.get("Name") else {})
 
 
-def parts(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str, Any]:
+def checked_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str, Any]:
     """Return a map after checking that it has only allowed keys. Raises TemplateFault."""
     if value is UNKNOWN:
         return {}
@@ -47,7 +47,7 @@ def parts(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str
         raise TemplateFault("expected a map", location)
     for name in value:
         if name not in allowed_keys:
-            text = f"{name} is not supported{nearest(str(name), tuple(allowed_keys))}"
+            text = f"{name} is not supported{did_you_mean(str(name), tuple(allowed_keys))}"
             raise TemplateFault(text, location, kind="NotSupported")
     return value
 
@@ -74,12 +74,12 @@ class Translated(ResourceType):
 
     native: ClassVar[ResourceType]
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Convert AWS properties to the native type's properties. Raises TemplateFault."""
         raise NotImplementedError
 
     def _native(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        return self.native.validate_properties(self.translated(values), "Properties")
+        return self.native.validate_properties(self.translate(values), "Properties")
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and, once all are known, their native translation."""
@@ -91,7 +91,7 @@ class Translated(ResourceType):
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         return self.native.supports_snapshot(properties)
 
-    def inside(self, task: ResourceContext) -> ResourceContext:
+    def native_context(self, task: ResourceContext) -> ResourceContext:
         """Return a context with the native properties, sharing the same resource data."""
         native_task = ResourceContext(
             task.service, task.stack, task.row, self._native(task.properties)
@@ -100,46 +100,48 @@ class Translated(ResourceType):
         return native_task
 
     async def create(self, task: ResourceContext) -> str:
-        return await self.native.create(self.inside(task))
+        return await self.native.create(self.native_context(task))
 
     async def adopt(self, task: ResourceContext) -> str:
-        return await self.native.adopt(self.inside(task))
+        return await self.native.adopt(self.native_context(task))
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Verify that the resource exists.
 
         No live properties are returned, because the native ones have different names.
         """
-        await self.native.live_properties(self.inside(task))
+        await self.native.live_properties(self.native_context(task))
         return {}
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
-        return await self.native.check_create_complete(self.inside(task))
+        return await self.native.check_create_complete(self.native_context(task))
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         del changed
-        after = self.inside(task)
+        after = self.native_context(task)
         how = self.native.change(self._native(task.row["properties"]), after.properties)
         await self.native.update(after, {name: after.properties.get(name) for name in how})
 
     async def release_for_replacement(self, task: ResourceContext) -> bool:
-        return await self.native.release_for_replacement(self.inside(task))
+        return await self.native.release_for_replacement(self.native_context(task))
 
     async def remove(self, task: ResourceContext) -> None:
-        await self.native.remove(self.inside(task))
+        await self.native.remove(self.native_context(task))
 
     async def is_deleted(self, task: ResourceContext) -> bool:
-        return await self.native.is_deleted(self.inside(task))
+        return await self.native.is_deleted(self.native_context(task))
 
     async def act(self, task: ResourceContext, action: str) -> None:
-        await self.native.act(self.inside(task), action)
+        await self.native.act(self.native_context(task), action)
 
     async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
-        return await self.native.check_action_complete(self.inside(task), action)
+        return await self.native.check_action_complete(self.native_context(task), action)
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the AWS attributes, derived from the native type's attributes."""
-        return self.map_attributes(task, await self.native.get_attributes(self.inside(task)))
+        return self.map_attributes(
+            task, await self.native.get_attributes(self.native_context(task))
+        )
 
     def map_attributes(
         self, task: ResourceContext, native_attributes: Mapping[str, Any]

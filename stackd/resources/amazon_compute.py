@@ -14,12 +14,12 @@ from stackd.resources import instance_updates, volume
 from stackd.resources.amazon import (
     TAGS,
     Translated,
+    checked_map,
     find_stack_resource,
     name_and_tags,
-    parts,
     tags_of,
 )
-from stackd.resources.amazon_network import SUBNET, default_network, network_of, outer_network
+from stackd.resources.amazon_network import SUBNET, default_network, external_network, network_of
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -27,7 +27,7 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
     ResourceType,
-    not_built,
+    not_implemented,
 )
 from stackd.resources.key_pair import KeyPair
 from stackd.resources.network import BASE as NETWORKS
@@ -45,11 +45,11 @@ from stackd.template.value_checks import (
     check_scalar_list,
 )
 
-ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
+ROOT_DEVICES = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
 XLARGE_MIB = 16384
 # AWS volume types that map to the default volume type.
-OUR_OWN = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
+DEFAULT_VOLUME_TYPES = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
 INTERFACE = (
     *("AssociatePublicIpAddress", "DeleteOnTermination", "Description", "DeviceIndex", "GroupSet"),
     *("NetworkInterfaceId", "PrivateIpAddress", "SubnetId"),
@@ -61,7 +61,7 @@ REQUIRED_KEYS = {
 }
 
 
-def fitting(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
+def matching_flavor(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
     """Return the ID of the flavor for an instance type.
 
     A flavor with that name or ID wins. Otherwise, the smallest flavor with at least the AWS type's
@@ -111,8 +111,8 @@ class Instance(ResourceType):
             "list", description="a list of Key and Value pairs", change=REPLACE
         ),
         "Tags": TAGS,
-        **not_built("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
-        **not_built("RamDiskId", "Tenancy"),
+        **not_implemented("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
+        **not_implemented("RamDiskId", "Tenancy"),
     }
     attributes: ClassVar = {
         "InstanceId": "",
@@ -172,17 +172,17 @@ class Instance(ResourceType):
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Verify that the server exists. Raises NotFound."""
-        await self._server.seen(task)
+        await self._server.show(task)
         return {}
 
     async def create(self, task: ResourceContext) -> str:
         """Create the server with its ports and, if requested, a floating IP."""
         values = task.properties
-        flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
+        flavors = (await task.request("GET", f"{BASE}/flavors/detail"))["flavors"]
         image = await volume.image(task, values["ImageId"])
         server: dict[str, Any] = {
             "name": tags_of(values).get("Name") or task.generated_name(),
-            "flavorRef": fitting(flavors, values["InstanceType"]),
+            "flavorRef": matching_flavor(flavors, values["InstanceType"]),
             "imageRef": image,
             "metadata": {name: str(value) for name, value in tags_of(values).items()},
         }
@@ -222,7 +222,7 @@ class Instance(ResourceType):
         port |= {"fixed_ips": [address], "name": task.generated_name()}
         if interface.get("GroupSet"):
             port["security_groups"] = [await group(task, name) for name in interface["GroupSet"]]
-        port_id = (await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
+        port_id = (await task.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
         task.data["ports"].append(port_id)
         public = interface.get("AssociatePublicIpAddress")
         if public is None:
@@ -231,8 +231,8 @@ class Instance(ResourceType):
                     "MapPublicIpOnLaunch"
                 ]
         if public in {True, "true"}:
-            body = {"floating_network_id": await outer_network(task), "port_id": port_id}
-            response = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+            body = {"floating_network_id": await external_network(task), "port_id": port_id}
+            response = await task.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
             task.data["addresses"].append(response["floatingip"]["id"])
         return {"port": port_id}
 
@@ -261,19 +261,19 @@ class Instance(ResourceType):
             await instance_updates.set_security_groups(task, names or ["default"])
         if "UserData" in changed:
             user_data = _user_data(properties["UserData"] or "", task.row["metadata"])
-            await task.ask("PUT", path, {"server": {"user_data": user_data or None}})
+            await task.request("PUT", path, {"server": {"user_data": user_data or None}})
         if "Volumes" in changed:
             instance_updates.plan_volumes(task)
         if "Tags" in changed:
             tags = {name: str(value) for name, value in tags_of(task.properties).items()}
-            await task.ask("PUT", f"{path}/metadata", {"metadata": tags})
+            await task.request("PUT", f"{path}/metadata", {"metadata": tags})
             if tags.get("Name"):
-                await task.ask("PUT", path, {"server": {"name": tags["Name"]}})
+                await task.request("PUT", path, {"server": {"name": tags["Name"]}})
         if "InstanceType" in changed:  # Last, because a resizing server rejects other changes.
-            flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
-            flavor_id = fitting(flavors, changed["InstanceType"])
-            if flavor_id != (await self._server.seen(task))["flavor"]["id"]:
-                await task.ask("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
+            flavors = (await task.request("GET", f"{BASE}/flavors/detail"))["flavors"]
+            flavor_id = matching_flavor(flavors, changed["InstanceType"])
+            if flavor_id != (await self._server.show(task))["flavor"]["id"]:
+                await task.request("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
 
     async def _plan_interfaces(self, task: ResourceContext) -> None:
         """Store the requested ports in `task.data`, reusing the attached ports that match."""
@@ -291,7 +291,7 @@ class Instance(ResourceType):
                 subnet=interface.get("SubnetId") or "",
                 address=interface.get("PrivateIpAddress") or "",
             )
-            match = None if spec.port else next(filter(spec.holds, reusable), None)
+            match = None if spec.port else next(filter(spec.matches, reusable), None)
             if match is None:
                 ports.append((await self._interface(task, interface))["port"])
                 continue
@@ -314,12 +314,12 @@ class Instance(ResourceType):
         path = f"{BASE}/servers/{task.id}/os-interface"
         ports = [
             attachment["port_id"]
-            for attachment in (await task.ask("GET", path))["interfaceAttachments"]
+            for attachment in (await task.request("GET", path))["interfaceAttachments"]
         ]
         attached = [port_id for port_id in ports if port_id in exclusive_ports]
         if attached:
             with contextlib.suppress(Conflict):  # The server is busy.
-                await task.ask("DELETE", f"{path}/{attached[0]}")
+                await task.request("DELETE", f"{path}/{attached[0]}")
             return False
         await self._delete_ports(
             task, [port_id for port_id in task.data["ports"] if port_id in exclusive_ports]
@@ -329,7 +329,7 @@ class Instance(ResourceType):
     async def remove(self, task: ResourceContext) -> None:
         """Delete the server. `is_deleted` deletes its ports and floating IPs afterwards."""
         try:
-            await task.ask("DELETE", f"{BASE}/servers/{task.id}")
+            await task.request("DELETE", f"{BASE}/servers/{task.id}")
         except NotFound:
             if not task.data["ports"]:
                 raise
@@ -340,21 +340,21 @@ class Instance(ResourceType):
             return False
         for floating_ip_id in task.data["addresses"]:
             with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
+                await task.request("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
         await self._delete_ports(task, task.data["ports"])
         return True
 
     async def _delete_ports(self, task: ResourceContext, ports: Sequence[str]) -> None:
         for port_id in ports:
             with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
+                await task.request("DELETE", f"{NETWORKS}/ports/{port_id}")
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the instance's attributes, with its first fixed and floating IPs.
 
         Without a floating IP, the public address is the fixed IP.
         """
-        server = (await task.ask("GET", f"{BASE}/servers/{task.id}"))["server"]
+        server = (await task.request("GET", f"{BASE}/servers/{task.id}"))["server"]
         addresses = [
             address
             for network_addresses in server["addresses"].values()
@@ -379,7 +379,7 @@ class Instance(ResourceType):
 
 def _check_entry(name: str, entry: Any, allowed_keys: Sequence[str], location: str) -> None:
     """Raise TemplateFault if an item of the instance's list property `name` is malformed."""
-    fields = parts(entry, allowed_keys, location)
+    fields = checked_map(entry, allowed_keys, location)
     for key in fields.keys() - {"Ebs", "GroupSet", "Value"}:
         check_scalar(fields[key], f"{location}.{key}")
     check_integer(fields.get("DeviceIndex"), f"{location}.DeviceIndex")
@@ -429,7 +429,7 @@ async def _default_interfaces(task: ResourceContext) -> list[Mapping[str, Any]]:
     network_id = await default_network(task)
     if network_id is None:
         return []
-    network = (await task.ask("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
+    network = (await task.request("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
     groups = task.properties["SecurityGroupIds"] or task.properties["SecurityGroups"]
     return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
 
@@ -452,14 +452,14 @@ def _disks(values: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
     root |= {"boot_index": 0, "delete_on_termination": True}
     others = []
     for entry in values["BlockDeviceMappings"] or ():
-        disk = parts(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
+        disk = checked_map(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
         keep = str(disk.get("DeleteOnTermination", True)).lower() == "false"
         mapping: dict[str, Any] = {"destination_type": "volume", "delete_on_termination": not keep}
         if disk.get("VolumeSize"):
             mapping["volume_size"] = int(disk["VolumeSize"])
-        if disk.get("VolumeType") and disk["VolumeType"] not in OUR_OWN:
+        if disk.get("VolumeType") and disk["VolumeType"] not in DEFAULT_VOLUME_TYPES:
             mapping["volume_type"] = disk["VolumeType"]
-        if entry.get("DeviceName") in ROOTS:
+        if entry.get("DeviceName") in ROOT_DEVICES:
             if disk:
                 root = {"source_type": "image", "uuid": image, "boot_index": 0, **mapping}
             continue
@@ -490,7 +490,7 @@ class Volume(Translated):
     }
     attributes: ClassVar = {"VolumeId": ""}
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         names = {
             "Size": "size",
             "SnapshotId": "snapshot_id",
@@ -504,7 +504,7 @@ class Volume(Translated):
         native_properties["metadata"] = {
             name: str(value) for name, value in tags_of(values).items()
         }
-        if values["VolumeType"] and values["VolumeType"] not in OUR_OWN:
+        if values["VolumeType"] and values["VolumeType"] not in DEFAULT_VOLUME_TYPES:
             native_properties["volume_type"] = values["VolumeType"]
         name = name_and_tags(values).get("name")
         return native_properties | ({"name": name} if name else {})
@@ -527,7 +527,7 @@ class VolumeAttachment(Translated):
         "Device": Property(change=REPLACE),
     }
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         native_properties = {"instance_uuid": values["InstanceId"], "volume_id": values["VolumeId"]}
         return native_properties | ({"mountpoint": values["Device"]} if values["Device"] else {})
 
@@ -542,7 +542,7 @@ class Key(Translated):
     }
     attributes: ClassVar = {"KeyPairId": ""}
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         return {"name": values["KeyName"], "public_key": values["PublicKeyMaterial"]}
 
     def map_attributes(

@@ -65,10 +65,10 @@ class Vpc(ResourceType):
         about = {"name": task.generated_name(), **name_and_tags(task.properties)}
         tags, created_ids = about.pop("tags"), {}
         for resource_type in ("network", "router"):
-            done = await task.ask("POST", f"{BASE}/{resource_type}s", {resource_type: about})
+            done = await task.request("POST", f"{BASE}/{resource_type}s", {resource_type: about})
             created_ids[resource_type] = str(done[resource_type]["id"])
             if tags:
-                await task.ask(
+                await task.request(
                     "PUT",
                     f"{BASE}/{resource_type}s/{created_ids[resource_type]}/tags",
                     {"tags": tags},
@@ -80,17 +80,17 @@ class Vpc(ResourceType):
         """Update the network's tags."""
         if "Tags" in changed:
             tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.ask("PUT", f"{BASE}/networks/{task.id}/tags", tags)
+            await task.request("PUT", f"{BASE}/networks/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
         """Delete the router and the network, which must be empty."""
         with contextlib.suppress(NotFound):
-            await task.ask("DELETE", f"{BASE}/routers/{task.data['router']}")
-        await task.ask("DELETE", f"{BASE}/networks/{task.id}")
+            await task.request("DELETE", f"{BASE}/routers/{task.data['router']}")
+        await task.request("DELETE", f"{BASE}/networks/{task.id}")
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the VPC's ID, CIDR block and default security group."""
-        response = await task.ask("GET", f"{BASE}/security-groups?name=default")
+        response = await task.request("GET", f"{BASE}/security-groups?name=default")
         default = [group["id"] for group in response["security_groups"]]
         return {
             "VpcId": task.id,
@@ -123,11 +123,13 @@ class Subnet(ResourceType):
         tags = about.pop("tags")
         router = await router_of(task, values["VpcId"])
         about |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
-        subnet = str((await task.ask("POST", f"{BASE}/subnets", {"subnet": about}))["subnet"]["id"])
+        subnet = str(
+            (await task.request("POST", f"{BASE}/subnets", {"subnet": about}))["subnet"]["id"]
+        )
         if tags:
-            await task.ask("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
+            await task.request("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
         leg = {"subnet_id": subnet}
-        await task.ask("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
+        await task.request("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
         task.data["router"] = router
         return subnet
 
@@ -135,14 +137,14 @@ class Subnet(ResourceType):
         """Update the subnet's tags."""
         if "Tags" in changed:
             tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.ask("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
+            await task.request("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
         """Remove the router interface and delete the subnet."""
         path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
         with contextlib.suppress(NotFound):
-            await task.ask("PUT", path, {"subnet_id": task.id})
-        await task.ask("DELETE", f"{BASE}/subnets/{task.id}")
+            await task.request("PUT", path, {"subnet_id": task.id})
+        await task.request("DELETE", f"{BASE}/subnets/{task.id}")
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes, taken from the subnet's properties."""
@@ -182,8 +184,8 @@ class VpcGatewayAttachment(ResourceType):
         values = task.properties
         await find_stack_resource(task, values["InternetGatewayId"], GATEWAY)
         router = await router_of(task, values["VpcId"])
-        gateway = {"external_gateway_info": {"network_id": await outer_network(task)}}
-        await task.ask("PUT", f"{BASE}/routers/{router}", {"router": gateway})
+        gateway = {"external_gateway_info": {"network_id": await external_network(task)}}
+        await task.request("PUT", f"{BASE}/routers/{router}", {"router": gateway})
         task.data["router"] = router
         return str(task.row["id"])
 
@@ -195,12 +197,12 @@ class VpcGatewayAttachment(ResourceType):
     async def remove(self, task: ResourceContext) -> None:
         """Clear the router's external gateway, which no floating IP may still use."""
         body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
-        await task.ask("PUT", f"{BASE}/routers/{task.data['router']}", body)
+        await task.request("PUT", f"{BASE}/routers/{task.data['router']}", body)
 
 
-async def outer_network(task: ResourceContext) -> str:
+async def external_network(task: ResourceContext) -> str:
     """Return the ID of the external network. Raises Refused if there is none."""
-    networks = (await task.ask("GET", f"{BASE}/networks?router:external=true"))["networks"]
+    networks = (await task.request("GET", f"{BASE}/networks?router:external=true"))["networks"]
     if not networks:
         raise Refused("NoOuterNetwork", "the cloud has no external network")
     return str(networks[0]["id"])
@@ -218,7 +220,8 @@ async def default_network(task: ResourceContext) -> str | None:
     for owner_filter in (f"project_id={task.stack['project_id']}", "shared=true"):
         path = f"{BASE}/networks?{owner_filter}&router:external=false&admin_state_up=true"
         networks |= {
-            candidate["id"]: candidate for candidate in (await task.ask("GET", path))["networks"]
+            candidate["id"]: candidate
+            for candidate in (await task.request("GET", path))["networks"]
         }
     columns, home = stacks.RESOURCES.c, stacks.TABLE.c
     project_stacks = sa.select(home.id).where(home.project_id == task.stack["project_id"])
@@ -318,7 +321,7 @@ class Route(ResourceType):
         hop = port["fixed_ips"][0]["ip_address"]
         route = {"destination": values["DestinationCidrBlock"], "nexthop": hop}
         body = {"router": {"routes": [route]}}
-        await task.ask("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
+        await task.request("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
         task.data |= {"router": router, "route": route}
         return str(task.row["id"])
 
@@ -334,17 +337,17 @@ class Route(ResourceType):
         if "route" in task.data:
             body = {"router": {"routes": [task.data["route"]]}}
             path = f"{BASE}/routers/{task.data['router']}/remove_extraroutes"
-            await task.ask("PUT", path, body)
+            await task.request("PUT", path, body)
 
 
 async def port_of(task: ResourceContext, server: str | None, port: str | None) -> Row:
     """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        port_body: Row = (await task.ask("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
+        port_body: Row = (await task.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
         return port_body
-    server_ports = (await task.ask("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}"))[
-        "ports"
-    ]
+    server_ports = (
+        await task.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
+    )["ports"]
     if not server_ports:
         raise NotFound("NotFound", f"the instance {str(server)[:80]} has no port")
     return dict(server_ports[0])
@@ -352,7 +355,7 @@ async def port_of(task: ResourceContext, server: str | None, port: str | None) -
 
 async def network_of(task: ResourceContext, subnet: str) -> str:
     """Return the ID of a subnet's network. Raises NotFound."""
-    response = await task.ask("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
+    response = await task.request("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
     return str(response["subnet"]["network_id"])
 
 
@@ -369,7 +372,7 @@ class NetworkInterface(Translated):
     }
     attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": "", "PrivateIpAddress": "the same"}
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return the port's properties. `create` fills in the network from the subnet."""
         address = {"subnet": values["SubnetId"]}
         if values["PrivateIpAddress"]:
@@ -387,7 +390,7 @@ class NetworkInterface(Translated):
 
     async def create(self, task: ResourceContext) -> str:
         """Create the port in the subnet's network."""
-        inside = self.inside(task)
+        inside = self.native_context(task)
         network = await network_of(task, task.properties["SubnetId"])
         inside.properties = {**inside.properties, "network": network}
         return await self.native.create(inside)
@@ -411,12 +414,12 @@ class Eip(ResourceType):
 
     async def create(self, task: ResourceContext) -> str:
         """Allocate a floating IP, associating it with an instance if one is given."""
-        body = {"floating_network_id": await outer_network(task)}
+        body = {"floating_network_id": await external_network(task)}
         if server := task.properties["InstanceId"]:
             body["port_id"] = (await port_of(task, server, None))["id"]
         request_body = {"floatingip": body}
         return str(
-            (await task.ask("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
+            (await task.request("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
         )
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -425,18 +428,18 @@ class Eip(ResourceType):
             server = changed["InstanceId"]
             port = (await port_of(task, server, None))["id"] if server else None
             body = {"floatingip": {"port_id": port}}
-            await task.ask("PUT", f"{BASE}/floatingips/{task.id}", body)
+            await task.request("PUT", f"{BASE}/floatingips/{task.id}", body)
         if "Tags" in changed:
             tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.ask("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
+            await task.request("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
 
     async def remove(self, task: ResourceContext) -> None:
         """Release the floating IP."""
-        await task.ask("DELETE", f"{BASE}/floatingips/{task.id}")
+        await task.request("DELETE", f"{BASE}/floatingips/{task.id}")
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the floating IP's ID and address."""
-        response = await task.ask("GET", f"{BASE}/floatingips/{task.id}")
+        response = await task.request("GET", f"{BASE}/floatingips/{task.id}")
         return {"AllocationId": task.id, "PublicIp": response["floatingip"]["floating_ip_address"]}
 
     def reference(self, row: Row) -> Any:
@@ -458,17 +461,17 @@ class EipAssociation(ResourceType):
     async def create(self, task: ResourceContext) -> str:
         """Associate the floating IP with the instance or interface."""
         values = task.properties
-        address = values["AllocationId"] or await self._found(task)
+        address = values["AllocationId"] or await self._floating_ip_id(task)
         port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
         body = {"floatingip": {"port_id": port["id"]}}
-        await task.ask("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
+        await task.request("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
         task.data |= {"address": address, "port": port["id"]}
         return str(task.row["id"])
 
-    async def _found(self, task: ResourceContext) -> str:
+    async def _floating_ip_id(self, task: ResourceContext) -> str:
         address = task.properties["EIP"]
         path = f"{BASE}/floatingips?floating_ip_address={quote(str(address), safe='')}"
-        matches = (await task.ask("GET", path))["floatingips"] if address else []
+        matches = (await task.request("GET", path))["floatingips"] if address else []
         if not matches:
             raise NotFound("NotFound", f"there is no address {str(address)[:80]}")
         return str(matches[0]["id"])
@@ -483,8 +486,8 @@ class EipAssociation(ResourceType):
     async def remove(self, task: ResourceContext) -> None:
         """Disassociate the floating IP if it still points to this port."""
         path = f"{BASE}/floatingips/{task.data['address']}"
-        if (await task.ask("GET", path))["floatingip"]["port_id"] == task.data["port"]:
-            await task.ask("PUT", path, {"floatingip": {"port_id": None}})
+        if (await task.request("GET", path))["floatingip"]["port_id"] == task.data["port"]:
+            await task.request("PUT", path, {"floatingip": {"port_id": None}})
 
 
 KINDS: dict[str, ResourceType] = {

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from stackd.db import stacks
-from stackd.resources.amazon import TAGS, find_stack_resource, parts
+from stackd.resources.amazon import TAGS, checked_map, find_stack_resource
 from stackd.resources.amazon_compute import Instance
 from stackd.resources.base import (
     IN_PLACE,
@@ -14,7 +14,7 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
     ResourceType,
-    not_built,
+    not_implemented,
     replacing,
 )
 from stackd.resources.scaling import (
@@ -42,7 +42,7 @@ ADJUSTMENTS = {
     "ExactCapacity": "exact_capacity",
     "PercentChangeInCapacity": "percent_change_in_capacity",
 }
-OF_LAUNCH = (
+LAUNCH_PROPERTIES = (
     *("BlockDeviceMappings", "ImageId", "InstanceType", "KeyName", "NovaSchedulerHints"),
     "UserData",
 )
@@ -52,10 +52,10 @@ class LaunchConfiguration(ResourceType):
     """AWS::AutoScaling::LaunchConfiguration: settings for a group's instances."""
 
     properties: ClassVar = {
-        **replacing({name: Instance.properties[name] for name in OF_LAUNCH}),
+        **replacing({name: Instance.properties[name] for name in LAUNCH_PROPERTIES}),
         "AssociatePublicIpAddress": Property("boolean", change=REPLACE),
         "SecurityGroups": Property("list", change=REPLACE),
-        **not_built("InstanceId", "KernelId", "RamDiskId"),
+        **not_implemented("InstanceId", "KernelId", "RamDiskId"),
     }
 
     async def create(self, task: ResourceContext) -> str:
@@ -101,7 +101,7 @@ class Member(Instance):
         configuration = await find_stack_resource(task, values["LaunchConfigurationName"], LAUNCH)
         task.row = {**task.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
-        instance_properties: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
+        instance_properties: dict[str, Any] = {name: launch[name] for name in LAUNCH_PROPERTIES}
         for tag in values["Tags"]:
             check_required(section(tag, "Tags"), ("Key", "Value"), "Tags")
         instance_properties["Tags"] = [
@@ -164,7 +164,7 @@ class Instances(AutoScalingGroup):
         task.data[PINNED] = {}
         definition = task.data[MEMBER_DEFINITION]
         if definition["type"] != MEMBER and ROLLING not in self.policy(task):
-            members = (await self.inner(task))["definition"]["template"]["resources"]
+            members = (await self.nested_stack(task))["definition"]["template"]["resources"]
             task.data[PINNED] = {
                 name: _with_tags_of(definition, member)
                 for name, member in members.items()
@@ -201,7 +201,7 @@ def _with_tags_of(definition: Mapping[str, Any], member: Mapping[str, Any]) -> d
 class Group(Instances):
     """AWS::AutoScaling::AutoScalingGroup: a scaling group of instances."""
 
-    words: ClassVar = {
+    template_properties: ClassVar = {
         "MinSize": Property("integer", required=True, change=IN_PLACE),
         "MaxSize": Property("integer", required=True, change=IN_PLACE),
         "DesiredCapacity": Property("integer", change=IN_PLACE),
@@ -210,7 +210,9 @@ class Group(Instances):
         "VPCZoneIdentifier": Property("list", change=IN_PLACE),
         "Cooldown": Property("integer", default=0, change=IN_PLACE),
         "Tags": TAGS,
-        **not_built("HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"),
+        **not_implemented(
+            "HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"
+        ),
     }
     attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
 
@@ -219,11 +221,11 @@ class Group(Instances):
 
         Tags without PropagateAtLaunch, as in Heat templates, are propagated to instances.
         """
-        validated = self.taken(self.words, values, location)
+        validated = self.validate_against(self.template_properties, values, location)
         tags = validated["Tags"]
         if not has_unknown(tags):
             validated_tags = [
-                parts(tag, ("Key", "Value", "PropagateAtLaunch"), f"{location}.Tags")
+                checked_map(tag, ("Key", "Value", "PropagateAtLaunch"), f"{location}.Tags")
                 for tag in tags
             ]
             tags = [
@@ -249,17 +251,17 @@ class Group(Instances):
 class InstanceGroup(Instances):
     """OS::Heat::InstanceGroup: a group with a fixed number of instances."""
 
-    words: ClassVar = {
+    template_properties: ClassVar = {
         "AvailabilityZones": Property("list", required=True, change=IN_PLACE),
         "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
         "Size": Property("integer", required=True, change=IN_PLACE),
         "Tags": TAGS,
-        **not_built("LoadBalancerNames"),
+        **not_implemented("LoadBalancerNames"),
     }
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a fixed-size scaling group's."""
-        validated = self.taken(self.words, values, location)
+        validated = self.validate_against(self.template_properties, values, location)
         member = {"LaunchConfigurationName": validated["LaunchConfigurationName"]}
         native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), validated["Size"])
         native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": validated["Tags"]}}
@@ -269,7 +271,7 @@ class InstanceGroup(Instances):
 class Policy(ScalingPolicy):
     """AWS::AutoScaling::ScalingPolicy: a policy that resizes a scaling group."""
 
-    words: ClassVar = {
+    template_properties: ClassVar = {
         "AutoScalingGroupName": Property(required=True, change=REPLACE),
         "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS), change=IN_PLACE),
         "ScalingAdjustment": Property("number", required=True, change=IN_PLACE),
@@ -283,7 +285,7 @@ class Policy(ScalingPolicy):
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling policy's."""
-        validated = self.taken(self.words, values, location)
+        validated = self.validate_against(self.template_properties, values, location)
         native = {
             "auto_scaling_group_id": validated["AutoScalingGroupName"],
             "adjustment_type": ADJUSTMENTS.get(

@@ -7,19 +7,19 @@ from typing import Any, ClassVar
 
 from stackd.fault import TemplateFault
 from stackd.resources import network
-from stackd.resources.amazon import TAGS, Translated, name_and_tags, parts
+from stackd.resources.amazon import TAGS, Translated, checked_map, name_and_tags
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
     Property,
     ResourceContext,
+    optional_strings,
     replacing,
-    texts,
 )
 
 RULE = ("IpProtocol", "FromPort", "ToPort", "CidrIp", "CidrIpv6", "Description")
-OTHERS = {
+REMOTE_GROUP_KEYS = {
     "ingress": ("SourceSecurityGroupId", "SourceSecurityGroupName"),
     "egress": ("DestinationSecurityGroupId",),
 }
@@ -42,7 +42,7 @@ def rule_of(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
     if aws_rule.get("Description"):
         rule["description"] = aws_rule["Description"]
     # Heat uses the ingress names for both directions.
-    names = (*OTHERS[direction], *OTHERS["ingress"])
+    names = (*REMOTE_GROUP_KEYS[direction], *REMOTE_GROUP_KEYS["ingress"])
     if other := next((aws_rule[name] for name in names if aws_rule.get(name)), None):
         rule["remote_group"] = other
     return rule
@@ -62,7 +62,7 @@ class SecurityGroup(Translated):
     }
     attributes: ClassVar = {"GroupId": "", "Id": "", "VpcId": ""}
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         rules = []
         for direction, name in (
             ("ingress", "SecurityGroupIngress"),
@@ -70,7 +70,11 @@ class SecurityGroup(Translated):
         ):
             for aws_rule in values[name] or ():
                 rule = rule_of(
-                    parts(aws_rule, (*RULE, *OTHERS["ingress"], *OTHERS[direction]), name),
+                    checked_map(
+                        aws_rule,
+                        (*RULE, *REMOTE_GROUP_KEYS["ingress"], *REMOTE_GROUP_KEYS[direction]),
+                        name,
+                    ),
                     direction,
                 )
                 if other := rule.pop("remote_group", None):
@@ -95,11 +99,11 @@ class SecurityGroupIngress(Translated):
     properties: ClassVar = {
         "GroupId": Property(change=REPLACE, refers="security_group"),
         "GroupName": Property(change=REPLACE, refers="security_group", alias_of="GroupId"),
-        **replacing(texts(*RULE, *OTHERS["ingress"])),
+        **replacing(optional_strings(*RULE, *REMOTE_GROUP_KEYS["ingress"])),
         "Description": Property(change=UNSUPPORTED),
     }
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         group = values.get("GroupId") or values.get("GroupName")
         if not group:
             raise TemplateFault("GroupId is required")
@@ -112,6 +116,6 @@ class SecurityGroupEgress(SecurityGroupIngress):
     direction: ClassVar = "egress"
     properties: ClassVar = {
         "GroupId": Property(required=True, change=REPLACE),
-        **replacing(texts(*RULE, *OTHERS["egress"])),
+        **replacing(optional_strings(*RULE, *REMOTE_GROUP_KEYS["egress"])),
         "Description": Property(change=UNSUPPORTED),
     }

@@ -16,7 +16,7 @@ from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import Nested
 from stackd.template.definition import FAILURES, StackDefinition
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 
 
 class AmazonStack(Nested):
@@ -48,8 +48,8 @@ class AmazonStack(Nested):
         """Build the nested stack's definition, moving the template out of `task.data`."""
         if "template" not in task.data:
             raise TemplateFault("its template is not available until the resource is created")
-        template = loaded(task.data.pop("template"))
-        definition = self._inside(task, template, task.properties["Parameters"])
+        template = load_document(task.data.pop("template"))
+        definition = self._build_definition(task, template, task.properties["Parameters"])
         if task.properties["TemplateURL"] in stacks.load_definition(task.stack["definition"]).files:
             return definition
         # Any project member could have written that object.

@@ -16,7 +16,7 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
     ResourceType,
-    not_built,
+    not_implemented,
 )
 
 NAME_CHARS_MAX = 64
@@ -24,16 +24,16 @@ NAME_CHARS_MAX = 64
 
 async def _call_iam(task: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
     """Call an IAM action. Raises NeedsAdmin, NotFound or Refused."""
-    await task.check_admins()
+    await task.require_admin_rights()
     return await task.service.iam(
         task.stack["project_id"], task.stack["user_id"], action, parameters
     )
 
 
-class IamKind(ResourceType):
+class IamResource(ResourceType):
     """Base class for IAM resource types."""
 
-    for_admins = True
+    admin_only = True
 
     async def adopt(self, task: ResourceContext) -> str:
         """Adopt the resource after verifying that it exists."""
@@ -46,13 +46,13 @@ class IamKind(ResourceType):
             await self.live_properties(task)
 
 
-class User(IamKind):
+class User(IamResource):
     """AWS::IAM::User: an IAM user, whose physical ID is its name."""
 
     properties: ClassVar = {
         "UserName": Property(change=REPLACE),
         "Path": Property(default="/", change=IN_PLACE),
-        **not_built("Groups", "LoginProfile", "ManagedPolicyArns", "Policies"),
+        **not_implemented("Groups", "LoginProfile", "ManagedPolicyArns", "Policies"),
     }
     attributes: ClassVar = {"Arn": "The name that policies use."}
 
@@ -79,7 +79,7 @@ class User(IamKind):
         return {"Arn": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Arn"]}
 
 
-class AccessKey(IamKind):
+class AccessKey(IamResource):
     """AWS::IAM::AccessKey: an access key, which is replaced when `Serial` changes."""
 
     properties: ClassVar = {

@@ -22,7 +22,7 @@ from core.sql.rows import Row
 from stackd import admin_rights
 from stackd.fault import TemplateFault
 from stackd.service import Service
-from stackd.template.hot import nearest
+from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN, has_unknown
 
 # Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
@@ -43,8 +43,8 @@ class Property(msgspec.Struct, frozen=True):
     """Schema and update behaviour of one property.
 
     `kind` is text, number, integer, boolean, list or map. For a list, `allowed` and `parts` apply
-    to its items. `least` and `most` bound a number. `unbuilt` lists values that Heat allows but
-    that are not implemented here.
+    to its items. `minimum` and `maximum` bound a number. `unsupported_values` lists values that
+    Heat allows but that are not implemented here.
 
     `change` is the update behaviour. Every top-level property must declare one; parts have none.
     `refers` is the type of object that the value identifies by name or ID (see `references`).
@@ -58,21 +58,21 @@ class Property(msgspec.Struct, frozen=True):
     allowed: tuple[Any, ...] = ()
     description: str = ""
     parts: Mapping[str, Property] | None = None
-    least: float | None = None
-    most: float | None = None
-    unbuilt: tuple[str, ...] = ()
+    minimum: float | None = None
+    maximum: float | None = None
+    unsupported_values: tuple[str, ...] = ()
     refers: str = ""
     alias_of: str = ""
 
 
 # A property of Heat that no service here implements.
-NOT_BUILT = Property("none", change=UNSUPPORTED)
-ANY_TEXT, NEEDED_TEXT = Property(), Property(required=True)
+NOT_IMPLEMENTED = Property("none", change=UNSUPPORTED)
+OPTIONAL_STRING, REQUIRED_STRING = Property(), Property(required=True)
 
 
-def texts(*names: str) -> dict[str, Property]:
+def optional_strings(*names: str) -> dict[str, Property]:
     """Return schemas for optional string parts with these names."""
-    return dict.fromkeys(names, ANY_TEXT)
+    return dict.fromkeys(names, OPTIONAL_STRING)
 
 
 def replacing(properties: Mapping[str, Property]) -> dict[str, Property]:
@@ -87,9 +87,9 @@ def is_empty(value: Any) -> bool:
     return value is None or value is False or value in ("", [], {})
 
 
-def not_built(*names: str) -> dict[str, Property]:
+def not_implemented(*names: str) -> dict[str, Property]:
     """Return schemas for unsupported properties, which are rejected unless empty."""
-    return dict.fromkeys(names, NOT_BUILT)
+    return dict.fromkeys(names, NOT_IMPLEMENTED)
 
 
 ID = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -114,7 +114,7 @@ class ResourceContext:
         # Type-specific state, stored in the resource's row.
         self.data: dict[str, Any] = dict(row["data"])
         self._requests = 0
-        self._found: dict[tuple[str, str, bool], str] = {}
+        self._resolved_ids: dict[tuple[str, str, bool], str] = {}
 
     @property
     def id(self) -> str:
@@ -125,7 +125,7 @@ class ResourceContext:
         """Return the generated name to use if the template gives none."""
         return physical_resource_name(self.stack["name"], self.row)
 
-    async def ask(
+    async def request(
         self,
         method: str,
         target: str,
@@ -147,7 +147,7 @@ class ResourceContext:
             text = f"the resource needs more than {REQUESTS_MAX} requests to other services"
             raise Refused("RequestLimitExceeded", text)
         if as_admin:
-            await self.check_admins()
+            await self.require_admin_rights()
         owner = self.stack["project_id"], self.stack["user_id"]
         context = self.service.context(*owner, is_admin=as_admin)
         status, response = await self.service.apps.ask(
@@ -155,8 +155,8 @@ class ResourceContext:
         )
         if status < 300:
             return response
-        if status == 403 and not as_admin and await self._is_admins():
-            return await self.ask(method, target, body, version=version, as_admin=True)
+        if status == 403 and not as_admin and await self._has_admin_rights():
+            return await self.request(method, target, body, version=version, as_admin=True)
         message = f"{message_in(response)} (HTTP {status})"
         if status == 404:
             raise NotFound("NotFound", message)
@@ -167,19 +167,19 @@ class ResourceContext:
             raise Unavailable("Neighbour", message)
         raise Refused("Refused", message)
 
-    async def check_admins(self) -> None:
+    async def require_admin_rights(self) -> None:
         """Raise NeedsAdmin unless the stack may use administrator rights."""
-        if not await self._is_admins():
+        if not await self._has_admin_rights():
             text = (
                 "only an administrator of this project can use this resource, and only in a "
                 "stack defined entirely by an administrator"
             )
             raise NeedsAdmin("Forbidden", text)
 
-    async def _is_admins(self) -> bool:
+    async def _has_admin_rights(self) -> bool:
         """Return True if administrators requested this operation and still hold the role."""
         admins = admin_rights.admins_of(self.stack)
-        if not admins or self.data.get(admin_rights.LENT):
+        if not admins or self.data.get(admin_rights.MEMBER_SUPPLIED):
             return False
         async with self.service.database.read() as db:
             for user_id in {*admins, self.stack["user_id"]}:
@@ -196,18 +196,18 @@ class ResourceContext:
             Conflict: Several objects have that name.
         """
         cache_key = path, str(name), as_admin
-        if cache_key not in self._found:
-            self._found[cache_key] = await self._find(path, key, name, as_admin=as_admin)
-        return self._found[cache_key]
+        if cache_key not in self._resolved_ids:
+            self._resolved_ids[cache_key] = await self._find(path, key, name, as_admin=as_admin)
+        return self._resolved_ids[cache_key]
 
     async def _find(self, path: str, key: str, name: Any, *, as_admin: bool) -> str:
         if ID.fullmatch(str(name)):
             with contextlib.suppress(NotFound):
-                await self.ask("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
+                await self.request("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
                 return str(name)
         sign = "&" if "?" in path else "?"
         query_path = f"{path}{sign}name={quote(str(name), safe='')}"
-        candidates = (await self.ask("GET", query_path, as_admin=as_admin))[key]
+        candidates = (await self.request("GET", query_path, as_admin=as_admin))[key]
         fitting = [candidate["id"] for candidate in candidates if candidate["id"] == name] or [
             candidate["id"] for candidate in candidates if candidate.get("name") == name
         ]
@@ -232,13 +232,13 @@ class ResourceType:
 
     properties: ClassVar[Mapping[str, Property]] = {}
     # Properties as templates write them, if they differ from `properties`.
-    words: ClassVar[Mapping[str, Property] | None] = None
+    template_properties: ClassVar[Mapping[str, Property] | None] = None
     attributes: ClassVar[Mapping[str, str]] = {}  # Attribute name -> description.
     # The available attributes depend on the properties.
     any_attribute: ClassVar[bool] = False
     any_property: ClassVar[bool] = False  # Any property is accepted.
     # Only administrators may create and delete the resource.
-    for_admins: ClassVar[bool] = False
+    admin_only: ClassVar[bool] = False
     only_waits: ClassVar[bool] = (
         False  # While not ready, the resource only waits, so an update interrupts no work.
     )
@@ -249,18 +249,20 @@ class ResourceType:
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate and coerce the properties and add defaults. Raises TemplateFault."""
-        return self.taken(self.properties, values, location)
+        return self.validate_against(self.properties, values, location)
 
-    def taken(
+    def validate_against(
         self, schemas: Mapping[str, Property], values: Mapping[str, Any], location: str
     ) -> dict[str, Any]:
         """Validate properties against the given schemas. Raises TemplateFault."""
         if self.any_property:
             return dict(values)
         usual = {
-            name: schema.default for name, schema in schemas.items() if schema is not NOT_BUILT
+            name: schema.default
+            for name, schema in schemas.items()
+            if schema is not NOT_IMPLEMENTED
         }
-        coerced = _parts(schemas, values, location)
+        coerced = _coerce_map(schemas, values, location)
         return usual | {name: value for name, value in coerced.items() if value is not None}
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
@@ -431,34 +433,38 @@ def coerce_property(schema: Property, value: Any, location: str) -> Any:
         return UNKNOWN
     coerced = _converted(schema.kind, value)
     if coerced is None:
-        raise TemplateFault(f"Value '{value!s:.80}' is not {WORDS[schema.kind]}", location)
+        raise TemplateFault(
+            f"Value '{value!s:.80}' is not {TYPE_DESCRIPTIONS[schema.kind]}", location
+        )
     if schema.kind == "list" and (schema.allowed or schema.parts):
         item = Property(
             "map" if schema.parts else "text", allowed=schema.allowed, parts=schema.parts
         )
         return [coerce_property(item, part, f"{location}[{at}]") for at, part in enumerate(coerced)]
-    if coerced in schema.unbuilt:
+    if coerced in schema.unsupported_values:
         raise TemplateFault(f"{coerced} is not supported", location, kind="NotSupported")
     if schema.allowed and coerced not in schema.allowed:
         raise TemplateFault(f'"{coerced}" is not an allowed value {list(schema.allowed)}', location)
-    if (schema.least is not None and coerced < schema.least) or (
-        schema.most is not None and coerced > schema.most
+    if (schema.minimum is not None and coerced < schema.minimum) or (
+        schema.maximum is not None and coerced > schema.maximum
     ):
         raise TemplateFault(
-            f"{coerced} is out of range (min: {schema.least}, max: {schema.most})", location
+            f"{coerced} is out of range (min: {schema.minimum}, max: {schema.maximum})", location
         )
-    return _parts(schema.parts, coerced, location) if schema.parts else coerced
+    return _coerce_map(schema.parts, coerced, location) if schema.parts else coerced
 
 
-def _parts(
+def _coerce_map(
     schemas: Mapping[str, Property], values: Mapping[str, Any], location: str
 ) -> dict[str, Any]:
     """Convert and validate each supplied property. Raises TemplateFault."""
     coerced = {}
     for name, value in values.items():
         if name not in schemas:
-            raise TemplateFault(f"Unknown Property {name}{nearest(str(name), schemas)}", location)
-        if schemas[name] is not NOT_BUILT:
+            raise TemplateFault(
+                f"Unknown Property {name}{did_you_mean(str(name), schemas)}", location
+            )
+        if schemas[name] is not NOT_IMPLEMENTED:
             coerced[name] = (
                 None
                 if value is None
@@ -472,7 +478,7 @@ def _parts(
     return coerced
 
 
-WORDS = {
+TYPE_DESCRIPTIONS = {
     "text": "a string",
     "number": "a number",
     "integer": "an integer",

@@ -16,14 +16,14 @@ from core.errors import NotFound, Refused
 from stackd.containers import account_of, path_of
 from stackd.db.stacks import ADOPT, CHECK
 from stackd.fault import TemplateFault
-from stackd.resources.amazon import Translated, parts
+from stackd.resources.amazon import Translated, checked_map
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     Property,
     ResourceContext,
     ResourceType,
-    not_built,
+    not_implemented,
 )
 from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
@@ -34,7 +34,7 @@ ACLS = ("X-Container-Read", "X-Container-Write")
 TOKEN = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # Valid metadata key.
 LINE = re.compile(r"[^\x00-\x1f\x7f]*")
 # Excludes secrets, because read-only users can see attributes.
-SHOWN = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")
+VISIBLE_HEADERS = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")
 BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 OBJECTS_MAX = 1000  # Objects deleted per reconcile pass.
 
@@ -48,7 +48,7 @@ class Container(ResourceType):
         "X-Container-Write": Property(change=IN_PLACE),
         "X-Container-Meta": Property("map", default={}, change=IN_PLACE),
         "PurgeOnDelete": Property("boolean", default=False, change=IN_PLACE),
-        **not_built("X-Account-Meta"),
+        **not_implemented("X-Account-Meta"),
     }
     attributes: ClassVar = {
         "DomainName": "The host of the container.",
@@ -103,7 +103,7 @@ class Container(ResourceType):
         }
         headers |= {name: _line(values[name] or "") for name in ACLS}
         headers[MARK] = task.data["mark"]
-        if head.status != 404 and _is_ours(task, head):
+        if head.status != 404 and _was_created_by_resource(task, head):
             return (await _request(task, "POST", headers=headers)).status < 300
         if head.status == 404 and task.row["action"] == ADOPT:
             raise NotFound("NotFound", f"Cannot adopt container {task.id}: it does not exist.")
@@ -133,7 +133,7 @@ class Container(ResourceType):
             Refused: The container is not empty and `PurgeOnDelete` is not set.
         """
         head = await _request(task, "HEAD")
-        if head.status == 404 or not _is_ours(task, head):
+        if head.status == 404 or not _was_created_by_resource(task, head):
             return True
         if (await _request(task, "DELETE")).status != 409:
             return True
@@ -143,7 +143,7 @@ class Container(ResourceType):
         lines = [f"/{path_of(task.id)}/{quote(entry['name'], safe='')}" for entry in listing]
         plain = {"Content-Type": "text/plain", "Accept": "application/json"}
         store = task.service.containers
-        await store.ask(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
+        await store.request(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
         return False
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
@@ -151,7 +151,9 @@ class Container(ResourceType):
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
         head = (await _request(task, "HEAD")).headers
-        visible_headers = {name: value for name, value in head.items() if SHOWN.fullmatch(name)}
+        visible_headers = {
+            name: value for name, value in head.items() if VISIBLE_HEADERS.fullmatch(name)
+        }
         return {
             "DomainName": urlsplit(url).hostname,
             "RootURL": root,
@@ -164,7 +166,7 @@ class Container(ResourceType):
 
 async def _request(task: ResourceContext, method: str, query: str = "", **more: Any) -> Reply:
     path = path_of(task.id) + query
-    return await task.service.containers.ask(task.stack, method, path, **more)
+    return await task.service.containers.request(task.stack, method, path, **more)
 
 
 def _generated_name(task: ResourceContext) -> str:
@@ -175,7 +177,7 @@ def _generated_name(task: ResourceContext) -> str:
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
-def _is_ours(task: ResourceContext, head: Reply) -> bool:
+def _was_created_by_resource(task: ResourceContext, head: Reply) -> bool:
     """Return True if the container belongs to this resource.
 
     It must have either the unique generated name or the resource's mark, which an adoption
@@ -199,7 +201,7 @@ def _line(value: Any) -> str:
 
 # Bucket settings that are accepted because they match the default behaviour: property -> part ->
 # value.
-SO_ANYWAY: Mapping[str, Mapping[str, Any]] = {
+DEFAULT_SETTINGS: Mapping[str, Mapping[str, Any]] = {
     "PublicAccessBlockConfiguration": dict.fromkeys(
         ("BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"), True
     ),
@@ -214,17 +216,17 @@ class Bucket(Translated):
     properties: ClassVar = {
         "BucketName": Property(change=REPLACE),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
-        **{name: Property("map", change=IN_PLACE) for name in SO_ANYWAY},
+        **{name: Property("map", change=IN_PLACE) for name in DEFAULT_SETTINGS},
     }
     attributes: ClassVar = {
         "Arn": "The name that policies use.",
         "DomainName": "The host of the bucket.",
     }
 
-    def translated(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return the container name, after checking that other settings match the defaults."""
-        for name, defaults in SO_ANYWAY.items():
-            for part, value in parts(values.get(name) or {}, defaults, name).items():
+        for name, defaults in DEFAULT_SETTINGS.items():
+            for part, value in checked_map(values.get(name) or {}, defaults, name).items():
                 if str(value).lower() != str(defaults[part]).lower():
                     text = f"{part} {value} is not supported"
                     raise TemplateFault(text, name, kind="NotSupported")

@@ -42,7 +42,10 @@ class Deployment(Handle):
         ),
         "name": Property(change=IN_PLACE),
         "signal_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",), change=REPLACE
+            default=TRANSPORTS[0],
+            allowed=TRANSPORTS,
+            unsupported_values=("ZAQAR_SIGNAL",),
+            change=REPLACE,
         ),
     }
     attributes: ClassVar = {
@@ -152,7 +155,9 @@ class Deployment(Handle):
             Refused: The agent reported a failure, whose reason is in the message.
         """
         row = await self._row(task)
-        if row is None or (row["action"] in stacks.ROUNDS and row["action"] != task.row["action"]):
+        if row is None or (
+            row["action"] in stacks.STACK_ACTIONS and row["action"] != task.row["action"]
+        ):
             # The result of an earlier action, such as a suspend, does not apply to this one.
             return True
         if row["status"] == "FAILED":
@@ -205,7 +210,7 @@ class Deployment(Handle):
         row = await self._row(task)
         if row is None:
             return True
-        is_asked = row["action"] == stacks.DELETE and await self._is_there(task)
+        is_asked = row["action"] == stacks.DELETE and await self._server_exists(task)
         if is_asked and not await self.check_create_complete(task):
             return False
         async with task.service.database.write() as db:
@@ -217,9 +222,9 @@ class Deployment(Handle):
             )
         return True
 
-    async def _is_there(self, task: ResourceContext) -> bool:
+    async def _server_exists(self, task: ResourceContext) -> bool:
         try:
-            await task.ask("GET", f"{SERVERS}/{task.properties['server']}")
+            await task.request("GET", f"{SERVERS}/{task.properties['server']}")
         except NotFound:
             return False
         return True
@@ -248,7 +253,7 @@ class StructuredDeployment(Deployment):
             raise Refused("Refused", f"the input {missing[0]} has no value")
         config = software_configs.render_config(source)["config"] if source["structured"] else {}
         return software_deployments.text_of(
-            software_deployments.filled(config, properties["input_key"], values)
+            software_deployments.substitute_inputs(config, properties["input_key"], values)
         )
 
     async def _source(self, db: Connection, task: ResourceContext) -> Row:
@@ -290,7 +295,7 @@ class DeploymentGroup(ResourceGroup):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return each output as a map from member name to value."""
-        members = await self.held(task)
+        members = await self.member_rows(task)
         names = {name for row in members for name in row["attributes"]}
         by_output = {
             name: {row["name"]: row["attributes"].get(name) for row in members} for name in names

@@ -17,18 +17,18 @@ from stackd.db import software_configs, software_deployments
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
     IN_PLACE,
-    NEEDED_TEXT,
     REPLACE,
+    REQUIRED_STRING,
     Property,
     ResourceContext,
     ResourceType,
     coerce_property,
-    not_built,
-    texts,
+    not_implemented,
+    optional_strings,
 )
 from stackd.template import user_data
 from stackd.template.hot import section
-from stackd.template.parameters import TYPES, converted
+from stackd.template.parameters import TYPES, convert_value
 from stackd.template.resolver import UNKNOWN, has_unknown
 from stackd.template.value_checks import (
     check_scalar_list,
@@ -45,22 +45,22 @@ CLASSES = {
 }
 LENGTH_MAX = 512
 WAIT_S_MAX = 3600.0
-LEAST = Property("integer", least=1, most=LENGTH_MAX)
+MINIMUM_COUNT = Property("integer", minimum=1, maximum=LENGTH_MAX)
 NAMED = {
-    "name": NEEDED_TEXT,
+    "name": REQUIRED_STRING,
     "description": Property(),
     "type": Property(allowed=("String", "Number", "CommaDelimitedList", "Json", "Boolean")),
 }
-INPUT = {**NAMED, "default": Property("any"), **not_built("replace_on_change")}
+INPUT = {**NAMED, "default": Property("any"), **not_implemented("replace_on_change")}
 OUTPUT = {**NAMED, "error_output": Property("boolean")}
 PART = {
-    **texts("filename", "subtype"),
-    "config": NEEDED_TEXT,
+    **optional_strings("filename", "subtype"),
+    "config": REQUIRED_STRING,
     "type": Property(allowed=("text", "multipart")),
 }
 
 
-class Nothing(ResourceType):
+class NoneResource(ResourceType):
     """OS::Heat::None: a placeholder that accepts any property and has no attributes."""
 
     any_property = any_attribute = True
@@ -70,12 +70,14 @@ class RandomString(ResourceType):
     """OS::Heat::RandomString: a generated random string."""
 
     properties: ClassVar = {
-        "length": Property("integer", default=32, least=1, most=LENGTH_MAX, change=REPLACE),
+        "length": Property("integer", default=32, minimum=1, maximum=LENGTH_MAX, change=REPLACE),
         "character_classes": Property(
-            "list", parts={"class": Property(allowed=tuple(CLASSES)), "min": LEAST}, change=REPLACE
+            "list",
+            parts={"class": Property(allowed=tuple(CLASSES)), "min": MINIMUM_COUNT},
+            change=REPLACE,
         ),
         "character_sequences": Property(
-            "list", parts={"sequence": NEEDED_TEXT, "min": LEAST}, change=REPLACE
+            "list", parts={"sequence": REQUIRED_STRING, "min": MINIMUM_COUNT}, change=REPLACE
         ),
         "sequence": Property(allowed=tuple(CLASSES), change=REPLACE),
         "salt": Property(change=REPLACE),
@@ -109,19 +111,19 @@ class RandomString(ResourceType):
             character
             for letters, least in requirements
             for _ in range(least)
-            for character in self._any(random, letters)
+            for character in self._random_character(random, letters)
         ]
         alphabet = "".join(letters for letters, _ in requirements)
         chosen += [
             character
             for _ in range(size - len(chosen))
-            for character in self._any(random, alphabet)
+            for character in self._random_character(random, alphabet)
         ]
         order = sorted(range(size), key=lambda _: random.random_bytes(8))
         task.data["value"] = "".join(chosen[at] for at in order)
         return task.generated_name()
 
-    def _any(self, env: Env, letters: str) -> str:
+    def _random_character(self, env: Env, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
@@ -146,7 +148,7 @@ class Value(ResourceType):
         """Validate the properties and convert `value` to `type`, if that is set."""
         validated = super().validate_properties(values, location)
         if validated["type"] and not has_unknown(validated):
-            validated["value"] = converted(validated, validated["value"], f"{location}.value")
+            validated["value"] = convert_value(validated, validated["value"], f"{location}.value")
         return validated
 
     def preview_attributes(
@@ -314,7 +316,7 @@ class MultipartMime(SoftwareConfig):
             text = config_row["config"] if config_row is not None and is_mine else config
             kind, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
             parts.append(user_data.Part(text, kind, name))
-        task.data["text"] = user_data.joined(parts, task.row["id"].replace("-", ""))
+        task.data["text"] = user_data.multipart_message(parts, task.row["id"].replace("-", ""))
         task.properties = {**task.properties, "config": task.data["text"]}
         return await super().create(task)
 
@@ -323,7 +325,7 @@ class MultipartMime(SoftwareConfig):
         return {"config": task.data["text"]}
 
 
-class Waiting(ResourceType):
+class TimedResource(ResourceType):
     """Base class for types whose actions only wait for a set time."""
 
     only_waits = True
@@ -367,13 +369,15 @@ class Waiting(ResourceType):
         return bool(task.service.now_us() >= task.data["gone_us"])
 
 
-class Delay(Waiting):
+class Delay(TimedResource):
     """OS::Heat::Delay: a pause with random jitter for dependent resources."""
 
     properties: ClassVar = {
-        "min_wait": Property("number", default=0, change=IN_PLACE, least=0, description="seconds"),
-        "max_jitter": Property("number", default=0, least=0, change=IN_PLACE),
-        "jitter_multiplier": Property("number", default=1, change=IN_PLACE, least=0),
+        "min_wait": Property(
+            "number", default=0, change=IN_PLACE, minimum=0, description="seconds"
+        ),
+        "max_jitter": Property("number", default=0, minimum=0, change=IN_PLACE),
+        "jitter_multiplier": Property("number", default=1, change=IN_PLACE, minimum=0),
         "actions": Property(
             "list",
             default=["CREATE"],
@@ -393,7 +397,7 @@ class Delay(Waiting):
         )
 
 
-class TestResource(Waiting):
+class TestResource(TimedResource):
     """OS::Heat::TestResource: a resource with configurable behaviour for tests."""
 
     any_attribute = True
@@ -408,7 +412,7 @@ class TestResource(Waiting):
         "entity_name": Property(default="", change=IN_PLACE),
         "constraint_prop_secs": Property("number", default=0, change=IN_PLACE),
         "attributes": Property("map", default={}, change=IN_PLACE),
-        **not_built("attr_wait_secs"),
+        **not_implemented("attr_wait_secs"),
     }
     attributes: ClassVar = {"output": "its value"}
 
@@ -453,7 +457,7 @@ class TestResource(Waiting):
 
 KINDS: dict[str, ResourceType] = {
     "OS::Heat::Delay": Delay(),
-    "OS::Heat::None": Nothing(),
+    "OS::Heat::None": NoneResource(),
     "OS::Heat::RandomString": RandomString(),
     "OS::Heat::Value": Value(),
     "OS::Heat::SoftwareComponent": SoftwareComponent(),

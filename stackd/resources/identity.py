@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, ResourceContext
-from stackd.resources.rest_resource import ApiKind, service_attributes
+from stackd.resources.rest_resource import RestResource, service_attributes
 from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
@@ -26,19 +26,19 @@ DOMAIN = Property(default="default", change=UNSUPPORTED, refers="domain")
 ROLES = Property("list", default=[], change=IN_PLACE, description="role, with project or domain")
 
 
-class IdentityKind(ApiKind):
+class IdentityResource(RestResource):
     """Base class for Identity API resource types."""
 
-    for_admins, method = True, "PATCH"
+    admin_only, method = True, "PATCH"
     names: ClassVar = {
         "domain": "domain_id",
         "parent": "parent_id",
         "default_project": "default_project_id",
     }
-    left_out: ClassVar = frozenset({"roles", "groups"})
-    told_as: ClassVar = {"enabled_flag": "enabled"}
+    omitted_properties: ClassVar = frozenset({"roles", "groups"})
+    attribute_fields: ClassVar = {"enabled_flag": "enabled"}
 
-    async def named(self, task: ResourceContext, noun: str, name: Any) -> str:
+    async def resolve_id(self, task: ResourceContext, noun: str, name: Any) -> str:
         """Resolve a Keystone object's name or ID to its ID. Raises NotFound."""
         return await task.find(f"{BASE}/{noun}s", f"{noun}s", name, as_admin=True)
 
@@ -51,11 +51,11 @@ class IdentityKind(ApiKind):
             ("default_project_id", "project"),
         ):
             if name in fields:
-                fields[name] = await self.named(task, noun, fields[name])
+                fields[name] = await self.resolve_id(task, noun, fields[name])
         return fields
 
 
-class Domain(IdentityKind):
+class Domain(IdentityResource):
     """OS::Keystone::Domain: an identity domain."""
 
     path, singular = f"{BASE}/domains", "domain"
@@ -64,11 +64,11 @@ class Domain(IdentityKind):
 
     async def remove(self, task: ResourceContext) -> None:
         """Disable and then delete the domain, because an enabled one cannot be deleted."""
-        await self.ask(task, "PATCH", f"{self.path}/{task.id}", {"domain": {"enabled": False}})
+        await self.request(task, "PATCH", f"{self.path}/{task.id}", {"domain": {"enabled": False}})
         await super().remove(task)
 
 
-class Project(IdentityKind):
+class Project(IdentityResource):
     """OS::Keystone::Project: a project."""
 
     path, singular = PROJECTS, "project"
@@ -85,7 +85,7 @@ class Project(IdentityKind):
     )
 
 
-class Role(IdentityKind):
+class Role(IdentityResource):
     """OS::Keystone::Role: a role, which is global if it has no domain."""
 
     path, singular = f"{BASE}/roles", "role"
@@ -93,7 +93,7 @@ class Role(IdentityKind):
     attributes: ClassVar = service_attributes("name", "domain_id")
 
 
-class Region(IdentityKind):
+class Region(IdentityResource):
     """OS::Keystone::Region: a region, whose ID is its name."""
 
     path, singular = f"{BASE}/regions", "region"
@@ -106,7 +106,7 @@ class Region(IdentityKind):
     }
 
 
-class CatalogService(IdentityKind):
+class CatalogService(IdentityResource):
     """OS::Keystone::Service: a service in the catalog."""
 
     path, singular = f"{BASE}/services", "service"
@@ -118,7 +118,7 @@ class CatalogService(IdentityKind):
     }
 
 
-class Endpoint(IdentityKind):
+class Endpoint(IdentityResource):
     """OS::Keystone::Endpoint: a service endpoint in the catalog."""
 
     path, singular = f"{BASE}/endpoints", "endpoint"
@@ -138,11 +138,11 @@ class Endpoint(IdentityKind):
         """Build the request body, resolving the service name to an ID."""
         fields = await super().body(task, properties)
         if "service_id" in fields:
-            fields["service_id"] = await self.named(task, "service", fields["service_id"])
+            fields["service_id"] = await self.resolve_id(task, "service", fields["service_id"])
         return fields
 
 
-class Holder(IdentityKind):
+class RoleAssignee(IdentityResource):
     """Base class for types that can have role assignments."""
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
@@ -169,22 +169,22 @@ class Holder(IdentityKind):
         paths = set()
         for assignment in values.get("roles") or ():
             noun = "project" if assignment.get("project") else "domain"
-            target = await self.named(task, noun, assignment.get(noun, ""))
-            role = await self.named(task, "role", assignment["role"])
+            target = await self.resolve_id(task, noun, assignment.get(noun, ""))
+            role = await self.resolve_id(task, "role", assignment["role"])
             paths.add(f"{noun}s/{target}/{self.singular}s/{holder_id}/roles/{role}")
         for name in values.get("groups") or ():
-            paths.add(f"groups/{await self.named(task, 'group', name)}/users/{holder_id}")
+            paths.add(f"groups/{await self.resolve_id(task, 'group', name)}/users/{holder_id}")
         return paths
 
     async def link(self, task: ResourceContext, holder_id: str, values: Mapping[str, Any]) -> None:
         """Add the requested assignments and memberships, and remove earlier ones."""
         before, after = set(task.data.get("links", ())), await self.links(task, holder_id, values)
         for path in sorted(after - before):
-            await self.ask(task, "PUT", f"{BASE}/{path}")
+            await self.request(task, "PUT", f"{BASE}/{path}")
         for path in sorted(before - after):
             # The assignment may have been deleted with its project.
             with contextlib.suppress(NotFound):
-                await self.ask(task, "DELETE", f"{BASE}/{path}")
+                await self.request(task, "DELETE", f"{BASE}/{path}")
         task.data["links"] = sorted(after)
 
     async def create(self, task: ResourceContext) -> str:
@@ -199,7 +199,7 @@ class Holder(IdentityKind):
         await self.link(task, task.id, task.properties)
 
 
-class Group(Holder):
+class Group(RoleAssignee):
     """OS::Keystone::Group: a group of users."""
 
     path, singular = f"{BASE}/groups", "group"
@@ -212,7 +212,7 @@ class Group(Holder):
     attributes: ClassVar = service_attributes("name", "domain_id")
 
 
-class User(Holder):
+class User(RoleAssignee):
     """OS::Keystone::User: a user."""
 
     path, singular = f"{BASE}/users", "user"
@@ -232,7 +232,7 @@ class User(Holder):
     )
 
 
-class UserRoles(Holder):
+class UserRoles(RoleAssignee):
     """OS::Keystone::UserRoleAssignment: role assignments for an existing user."""
 
     path, singular = f"{BASE}/users", "user"
@@ -243,7 +243,7 @@ class UserRoles(Holder):
 
     async def create(self, task: ResourceContext) -> str:
         """Assign the roles."""
-        holder_id = await self.named(task, self.singular, task.properties[self.singular])
+        holder_id = await self.resolve_id(task, self.singular, task.properties[self.singular])
         await self.link(task, holder_id, task.properties)
         return holder_id
 

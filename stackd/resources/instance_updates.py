@@ -12,11 +12,11 @@ from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
 from core.sql.rows import Row
-from stackd.resources.amazon_network import outer_network
+from stackd.resources.amazon_network import external_network
 from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import group
-from stackd.resources.volume import SERVERS, SHARES, Volume
+from stackd.resources.volume import MULTIATTACH_VERSION, SERVERS, Volume
 
 Entries = Sequence[Mapping[str, Any]]
 
@@ -70,11 +70,13 @@ async def sync_volumes(task: ResourceContext) -> bool:
     if plan is None:
         return True
     path = f"{SERVERS}/{task.id}/os-volume_attachments"
-    attached = {entry["volumeId"] for entry in (await task.ask("GET", path))["volumeAttachments"]}
+    attached = {
+        entry["volumeId"] for entry in (await task.request("GET", path))["volumeAttachments"]
+    }
     for volume_id in attached.intersection(plan["detach"]):
         if (await _volume(task, volume_id))["status"] == "in-use":
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
-                await task.ask("DELETE", f"{path}/{volume_id}", version=SHARES)
+                await task.request("DELETE", f"{path}/{volume_id}", version=MULTIATTACH_VERSION)
         return False
     for volume_id, device in plan["attach"].items():
         volume = await _volume(task, volume_id)
@@ -86,41 +88,43 @@ async def sync_volumes(task: ResourceContext) -> bool:
         if is_free or task.service.now_us() > task.row["updated_us"] + HANDOVER_US:
             body = {"volumeId": volume_id} | ({"device": device} if device else {})
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
-                await task.ask("POST", path, {"volumeAttachment": body}, version=SHARES)
+                await task.request(
+                    "POST", path, {"volumeAttachment": body}, version=MULTIATTACH_VERSION
+                )
         return False
     return True
 
 
 async def _volume(task: ResourceContext, volume_id: str) -> Row:
-    return dict((await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
+    return dict((await task.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
 
 
 async def set_security_groups(task: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
     requested = {await group(task, name) for name in names}
-    ports = (await task.ask("GET", f"{NETWORKS}/ports?device_id={task.id}"))["ports"]
+    ports = (await task.request("GET", f"{NETWORKS}/ports?device_id={task.id}"))["ports"]
     current = {group_id for port in ports for group_id in port["security_groups"]}
     for action, group_ids in (("add", requested), ("remove", current - requested)):
         for group_id in sorted(group_ids):
             body = {f"{action}SecurityGroup": {"name": group_id}}
-            await task.ask("POST", f"{SERVERS}/{task.id}/action", body)
+            await task.request("POST", f"{SERVERS}/{task.id}/action", body)
 
 
 async def attached_interfaces(task: ResourceContext) -> list[Row]:
     """Return the instance's interface attachments as the Compute API lists them."""
-    reply = await task.ask("GET", f"{SERVERS}/{task.id}/os-interface")
+    reply = await task.request("GET", f"{SERVERS}/{task.id}/os-interface")
     return list(reply["interfaceAttachments"])
 
 
 async def update_port(task: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
     """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
     groups = [await group(task, name) for name in interface.get("GroupSet") or ["default"]]
-    await task.ask("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
+    await task.request("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
     is_public = str(interface.get("AssociatePublicIpAddress")).lower()
     addresses = await _floating_ips(task, port_id)
     if is_public == "true" and not addresses:
-        body = {"floating_network_id": await outer_network(task), "port_id": port_id}
-        reply = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+        body = {"floating_network_id": await external_network(task), "port_id": port_id}
+        reply = await task.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
         task.data["addresses"] = [*task.data["addresses"], reply["floatingip"]["id"]]
     elif is_public == "false":
         await _release_instance_addresses(task, addresses)
@@ -139,16 +143,16 @@ async def move_floating_ips(
         await _release_instance_addresses(task, addresses)
         for address in elastic if ports else ():
             body = {"floatingip": {"port_id": ports[0]}}
-            await task.ask("PUT", f"{NETWORKS}/floatingips/{address}", body)
+            await task.request("PUT", f"{NETWORKS}/floatingips/{address}", body)
 
 
 async def _floating_ips(task: ResourceContext, port_id: str) -> list[str]:
-    reply = await task.ask("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
+    reply = await task.request("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
     return [address["id"] for address in reply["floatingips"]]
 
 
 async def _release_instance_addresses(task: ResourceContext, addresses: Sequence[str]) -> None:
     for address in set(addresses).intersection(task.data["addresses"]):
         with contextlib.suppress(NotFound):
-            await task.ask("DELETE", f"{NETWORKS}/floatingips/{address}")
+            await task.request("DELETE", f"{NETWORKS}/floatingips/{address}")
     task.data["addresses"] = sorted(set(task.data["addresses"]) - set(addresses))

@@ -12,15 +12,15 @@ from stackd.resources.base import (
     REPLACE,
     Property,
     ResourceContext,
-    not_built,
+    not_implemented,
 )
 from stackd.resources.nova_api import BASE, TYPED
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.rest_resource import RestResource
 
 CERTIFICATE = "x509"  # Key pair type with which Windows encrypts its password.
 
 
-class KeyPair(ApiKind):
+class KeyPair(RestResource):
     """OS::Nova::KeyPair."""
 
     path, singular = f"{BASE}/os-keypairs", "keypair"
@@ -29,7 +29,7 @@ class KeyPair(ApiKind):
         "public_key": Property(change=REPLACE),
         "save_private_key": Property("boolean", default=False, change=REPLACE),
         "type": Property(allowed=("ssh", CERTIFICATE), change=REPLACE),
-        **not_built("user"),
+        **not_implemented("user"),
     }
     attributes: ClassVar = {
         "public_key": "",
@@ -57,7 +57,7 @@ class KeyPair(ApiKind):
             "public_key": public,
             "type": properties["type"] or "ssh",
         }
-        reply = await task.ask("POST", self.path, {self.singular: body}, version=TYPED)
+        reply = await task.request("POST", self.path, {self.singular: body}, version=TYPED)
         key_pair = reply[self.singular]
         task.data["user_id"] = task.stack["user_id"]
         return str(key_pair["name"])
@@ -78,7 +78,7 @@ class KeyPair(ApiKind):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the public key and, if it was saved, the private key."""
-        key_pair = await self.seen(task)
+        key_pair = await self.show(task)
         return {
             "public_key": key_pair["public_key"],
             "private_key": task.data.get("private_key", ""),

@@ -20,7 +20,7 @@ from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
     IN_PLACE,
-    NEEDED_TEXT,
+    REQUIRED_STRING,
     Property,
     ResourceContext,
     ResourceType,
@@ -44,9 +44,9 @@ from stackd.template.definition import (
     secrets_of,
 )
 from stackd.template.environment import Environment
-from stackd.template.hot import GUESS, VERSION, VERSIONS, loaded, section
-from stackd.template.languages import parsed
-from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, weight
+from stackd.template.hot import SUGGESTION_PREFIX, VERSION, VERSIONS, load_document, section
+from stackd.template.languages import parse_template
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, json_size
 from stackd.template.yaql_client import Expressions
 
 GROUP_MAX = 1000
@@ -54,10 +54,10 @@ SOURCES = "OS::sources"  # Internal property that identifies the files and envir
 # Internal property with the data for `resource_facade` in the nested stack.
 FACADE = "OS::facade"
 # Internal property with the nested resources whose attributes the parent uses.
-ASKED = "OS::asked"
+REFERENCED_MEMBERS = "OS::asked"
 # Internal property with the batch policy for creating and updating group members.
 POLICY = "OS::update_policy"
-MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
+MEMBER = {"type": REQUIRED_STRING, "properties": Property("map"), "metadata": Property("map")}
 # Properties that `members` reads.
 SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")
 # Empty values of parameter types, where they differ from "".
@@ -91,7 +91,7 @@ class Nested(ResourceType):
     def _check(self, task: ResourceContext) -> ResolvedTemplate:
         facts = {"name": task.generated_name(), "id": "", "project_id": task.stack["project_id"]}
         return ResolvedTemplate(
-            self.nested_definition(task), stacks.facts_of(facts), evaluate=Expressions()
+            self.nested_definition(task), stacks.pseudo_parameters(facts), evaluate=Expressions()
         )
 
     async def create(self, task: ResourceContext) -> str:
@@ -137,7 +137,7 @@ class Nested(ResourceType):
 
     async def act(self, task: ResourceContext, action: str) -> None:
         """Start the same action on the nested stack."""
-        await self._change(task, await self.inner(task), action)
+        await self._change(task, await self.nested_stack(task), action)
 
     async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
         """Return True once the nested stack has completed the action."""
@@ -152,7 +152,7 @@ class Nested(ResourceType):
         if depth > stacks.DEPTH_MAX:
             raise Refused("RequestLimitExceeded", f"Recursion depth exceeds {stacks.DEPTH_MAX}.")
 
-    async def inner(self, task: ResourceContext) -> Row:
+    async def nested_stack(self, task: ResourceContext) -> Row:
         """Return the nested stack's row. Raises NotFound if it was deleted."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, task.id)
@@ -162,14 +162,14 @@ class Nested(ResourceType):
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True once the nested stack is complete, or raise Refused with its failure."""
-        inner = await self.inner(task)
+        inner = await self.nested_stack(task)
         if inner["status"] == stacks.FAILED:
             raise Refused("Failed", inner["reason"])
         return bool(inner["status"] == stacks.COMPLETE)
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Report the sources as changed, so that nested resources are checked for drift."""
-        await self.inner(task)
+        await self.nested_stack(task)
         return {SOURCES: None}
 
     async def plan(self, task: ResourceContext) -> None:
@@ -183,15 +183,15 @@ class Nested(ResourceType):
         del changed
         await self.plan(task)
         definition = msgspec.to_builtins(self.nested_definition(task))
-        inner = await self.inner(task)
+        inner = await self.nested_stack(task)
         grown_bytes = quota.size_of(definition) - inner["summary"].get("bytes", 0)
         async with task.service.database.read() as db:
-            await quota.check_within(db, inner["project_id"], grown_bytes)
+            await quota.check_nested(db, inner["project_id"], grown_bytes)
         await self._change(task, inner, stacks.UPDATE, definition=definition)
 
     async def remove(self, task: ResourceContext) -> None:
         """Start deleting the nested stack and its resources."""
-        inner = await self.inner(task)
+        inner = await self.nested_stack(task)
         if inner["action"] != stacks.DELETE or inner["status"] == stacks.FAILED:
             removers = admin_rights.admins_of(task.stack)
             definition = {**inner["definition"], "files": {}, "removers": removers}
@@ -199,7 +199,7 @@ class Nested(ResourceType):
 
     async def release(self, task: ResourceContext) -> None:
         """Turn the nested stack into a root stack that users can update and delete."""
-        inner = await self.inner(task)
+        inner = await self.nested_stack(task)
         root_columns: Row = {
             "owner_id": None,
             "root_id": inner["id"],
@@ -207,7 +207,7 @@ class Nested(ResourceType):
         }
         async with task.service.database.write() as db:
             # The stack may contain values derived from its former parent's hidden parameters.
-            hides = await stacks.hides(db, inner["root_id"])
+            hides = await stacks.has_hidden_parameters(db, inner["root_id"])
             inner["summary"] = {**inner["summary"], "hides": hides}
             within = [inner["id"]]
             while within:
@@ -222,7 +222,7 @@ class Nested(ResourceType):
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the nested stack is deleted. Raises Refused if that failed."""
         try:
-            inner = await self.inner(task)
+            inner = await self.nested_stack(task)
         except NotFound:
             return True
         if inner["status"] == stacks.FAILED:
@@ -238,9 +238,9 @@ class Nested(ResourceType):
             LATER: True
         }
 
-    def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
+    def predict_attributes(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
         """Predict the attributes from the nested template as resolved by a preview."""
-        values = {name: design.foreseen(name) for name in design.template.outputs}
+        values = {name: design.predict_output(name) for name in design.template.outputs}
         predicted = {"stack_name": task.generated_name(), "OS::stack_id": task.id, **values}
         predicted["outputs"] = values
         return (
@@ -251,7 +251,7 @@ class Nested(ResourceType):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs, both under `outputs` and by name."""
-        inner = await self.inner(task)
+        inner = await self.nested_stack(task)
         async with task.service.database.read() as db:
             resource_rows = await stacks.resources_of(db, inner["id"])
         outputs = await task.service.offload(stacks.outputs, inner, resource_rows)
@@ -264,7 +264,7 @@ class Nested(ResourceType):
             }
         return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
 
-    def _inside(
+    def _build_definition(
         self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
     ) -> StackDefinition:
         above = stacks.load_definition(task.stack["definition"])
@@ -317,9 +317,9 @@ class Stack(Nested):
             raise TemplateFault(text, kind="NotSupported")
         try:
             if properties["template"] is not UNKNOWN:
-                parsed(loaded(properties["template"]))
+                parse_template(load_document(properties["template"]))
         except TemplateFault as error:
-            reason = error.message.partition(GUESS)[0]
+            reason = error.message.partition(SUGGESTION_PREFIX)[0]
             text = (
                 f'Failed validating stack template using Heat endpoint at region "{region}" '
                 f'due to "ERROR: {reason}"'
@@ -333,7 +333,7 @@ class Stack(Nested):
     def nested_definition(self, task: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from `template` and `parameters`."""
         values = task.properties
-        return self._inside(task, loaded(values["template"]), values["parameters"])
+        return self._build_definition(task, load_document(values["template"]), values["parameters"])
 
     def sample(self, task: ResourceContext) -> StackDefinition | None:
         """Return the full definition once the template and parameter names are known."""
@@ -365,12 +365,12 @@ class File(Nested):
         """Return the full definition, or None while the property names are unknown."""
         return self.nested_definition(task) if task.properties else None
 
-    def given(self, task: ResourceContext) -> dict[str, Any]:
+    def parameter_values(self, task: ResourceContext) -> dict[str, Any]:
         """Return the parameter values, excluding nulls and internal properties."""
         return {
             key: value
             for key, value in task.properties.items()
-            if value is not None and key not in {SOURCES, FACADE, ASKED}
+            if value is not None and key not in {SOURCES, FACADE, REFERENCED_MEMBERS}
         }
 
     def nested_definition(self, task: ResourceContext) -> StackDefinition:
@@ -378,16 +378,16 @@ class File(Nested):
 
         As in Heat, null means the parameter's default, or else its type's empty value.
         """
-        template, values = loaded(self.text(task)), self.given(task)
+        template, values = load_document(self.text(task)), self.parameter_values(task)
         if nulls := [key for key, value in task.properties.items() if value is None]:
-            declared = parsed(template).parameters
+            declared = parse_template(template).parameters
             defaults = stacks.load_definition(
                 task.stack["definition"]
             ).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
                     values[key] = EMPTY.get(str(declared[key].get("type")), "")
-        return self._inside(task, template, values)
+        return self._build_definition(task, template, values)
 
     def reference(self, row: Row) -> Any:
         """Return the `OS::stack_id` output, or else the nested stack's ID."""
@@ -398,7 +398,7 @@ class ResourceGroup(Nested):
     """OS::Heat::ResourceGroup: `count` resources of one definition, named by index."""
 
     properties: ClassVar = {
-        "count": Property("integer", default=1, least=0, change=IN_PLACE),
+        "count": Property("integer", default=1, minimum=0, change=IN_PLACE),
         "index_var": Property(default="%index%", change=IN_PLACE),
         "resource_def": Property("map", required=True, change=IN_PLACE, parts=MEMBER),
         "removal_policies": Property(
@@ -429,7 +429,7 @@ class ResourceGroup(Nested):
     def resources(self, task: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
         count, definition, mark, gone = self.members(task)
-        if count * weight(definition) > RESULT_CHARS_MAX:
+        if count * json_size(definition) > RESULT_CHARS_MAX:
             raise Refused("Refused", f"{count} members produce too much data for one template")
         numbers = (str(number) for number in itertools.count() if str(number) not in gone)
         names = list(itertools.islice(numbers, count))
@@ -451,11 +451,15 @@ class ResourceGroup(Nested):
             for before, name in zip(names, names[size:], strict=False):
                 resources[name] = {**resources[name], "depends_on": before}
         pause_s = (policy or {}).get("pause_time") or 0
-        return msgspec.structs.replace(self._of(task, resources), pause_s=pause_s)
+        return msgspec.structs.replace(self._group_definition(task, resources), pause_s=pause_s)
 
-    def _of(self, task: ResourceContext, resources: dict[str, Any]) -> StackDefinition:
+    def _group_definition(
+        self, task: ResourceContext, resources: dict[str, Any]
+    ) -> StackDefinition:
         version = task.stack["definition"]["template"].get(VERSION, VERSIONS[-1])
-        return self._inside(task, {"heat_template_version": version, "resources": resources}, {})
+        return self._build_definition(
+            task, {"heat_template_version": version, "resources": resources}, {}
+        )
 
     def examples(self, task: ResourceContext) -> dict[str, Any]:
         """Return a representative member for validation, if one is certain to exist.
@@ -478,7 +482,7 @@ class ResourceGroup(Nested):
                 [example[part] for part in example.keys() - {"properties", "metadata"}]
             )
         }
-        return self._of(task, resolved_examples) if resolved_examples else None
+        return self._group_definition(task, resolved_examples) if resolved_examples else None
 
     async def prepare(self, task: ResourceContext) -> None:
         """Load the membership from a snapshot being restored, then validate the group."""
@@ -487,29 +491,29 @@ class ResourceGroup(Nested):
 
     async def plan(self, task: ResourceContext) -> None:
         """Apply `removal_policies`, which list members by name or by reference ID."""
-        if _recall(task):
+        if _apply_snapshot_membership(task):
             return
         if policies := task.properties.get("removal_policies"):
             to_remove = {
                 str(member) for policy in policies for member in policy.get("resource_list") or ()
             }
-            before, member_rows = removed_members(task), await self.held(task)
+            before, member_rows = removed_members(task), await self.member_rows(task)
             gone = {
                 row["name"]
                 for row in member_rows
                 if to_remove & {row["name"], str(member_reference(row))}
             }
             is_append = task.properties["removal_policies_mode"] == "append"
-            task.data.setdefault(stacks.GONE_BEFORE, sorted(before))
+            task.data.setdefault(stacks.REMOVED_BEFORE_UPDATE, sorted(before))
             task.data["gone"] = sorted(gone | (before if is_append else before & to_remove))
 
-    async def held(self, task: ResourceContext) -> list[Row]:
+    async def member_rows(self, task: ResourceContext) -> list[Row]:
         """Return the rows of the group's current members."""
         async with task.service.database.read() as db:
             resource_rows = await stacks.resources_of(db, task.id)
         return [row for row in resource_rows if not row["replaced"]]
 
-    def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
+    def predict_attributes(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
         """Predict the group's attributes.
 
         Attributes added by subclasses are unknown if any member changes.
@@ -522,7 +526,7 @@ class ResourceGroup(Nested):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the members' references in order, and their attributes."""
-        member_rows = sorted(await self.held(task), key=lambda row: int(row["name"]))
+        member_rows = sorted(await self.member_rows(task), key=lambda row: int(row["name"]))
         refs = {row["name"]: member_reference(row) for row in member_rows}
         members = {row["name"]: member_attributes(row) for row in member_rows}
         attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
@@ -531,10 +535,12 @@ class ResourceGroup(Nested):
 
 def _restored(task: ResourceContext) -> Row:
     """Return the part of an unfinished restore that applies to this nested stack."""
-    return restore.part(restore.of(task.stack["definition"]), task.row["name"], task.row["type"])
+    return restore.part(
+        restore.order_of(task.stack["definition"]), task.row["name"], task.row["type"]
+    )
 
 
-def _recall(task: ResourceContext) -> bool:
+def _apply_snapshot_membership(task: ResourceContext) -> bool:
     """Apply a snapshot's membership and return True if the group is being restored.
 
     If a failed restore is abandoned, the earlier membership is put back.
@@ -543,7 +549,7 @@ def _recall(task: ResourceContext) -> bool:
     members = {name: task.data.pop(name) for name in MEMBERSHIP if name in task.data}
     if before is not None and task.row["status"] == stacks.FAILED:
         members = before
-    is_now = restore.is_owed(restored, task.row)
+    is_now = restore.is_pending(restored, task.row)
     task.data |= {**restored["members"], "unrestored": members} if is_now else members
     return is_now
 
@@ -576,7 +582,7 @@ class ResourceChain(ResourceGroup):
         first = {
             str(kind): (number, kind) for number, kind in reversed(list(enumerate(type_names)))
         }
-        if len(first) * weight(values["resource_properties"]) > RESULT_CHARS_MAX:
+        if len(first) * json_size(values["resource_properties"]) > RESULT_CHARS_MAX:
             return {}
         return {
             str(number): {"type": kind, "properties": values["resource_properties"]}
@@ -586,7 +592,7 @@ class ResourceChain(ResourceGroup):
 
 def outputs_in(text: str) -> set[str]:
     """Return the output names in a template's text. Raises TemplateFault."""
-    return set(section(loaded(text).get("outputs"), "outputs"))
+    return set(section(load_document(text).get("outputs"), "outputs"))
 
 
 FILE = File()

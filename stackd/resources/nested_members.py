@@ -28,7 +28,7 @@ def member_attributes(row: Row) -> dict[str, Any]:
 
 def resolved_members(design: ResolvedTemplate) -> dict[str, Any]:
     """Return the attributes and references of a resolved template's resources."""
-    resolved = design.known.items()
+    resolved = design.resource_data.items()
     by_name = {
         name: {**member.attributes, REFERENCE: member.reference} for name, member in resolved
     }

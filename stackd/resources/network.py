@@ -11,53 +11,55 @@ from typing import Any, ClassVar
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
     IN_PLACE,
-    NEEDED_TEXT,
     REPLACE,
+    REQUIRED_STRING,
     UNSUPPORTED,
     Property,
     ResourceContext,
-    not_built,
+    not_implemented,
+    optional_strings,
     replacing,
-    texts,
 )
-from stackd.resources.rest_resource import ApiKind, service_attributes
+from stackd.resources.rest_resource import RestResource, service_attributes
 
 BASE = "/network/v2.0"
 TEXT, FLAG = Property(change=IN_PLACE), Property("boolean", change=IN_PLACE)
 NUMBER = Property("integer", change=IN_PLACE)
 LIST, MAP = Property("list", change=IN_PLACE), Property("map", change=IN_PLACE)
 ALWAYS = "REPLACE_ALWAYS"
-MORE = {"value_specs": MAP, "tags": LIST}
+COMMON_PROPERTIES = {"value_specs": MAP, "tags": LIST}
 ZONED = replacing({"tenant_id": Property(), "availability_zone_hints": Property("list")})
 FIXED_ZONE_HINTS = {"availability_zone_hints": Property("list", change=UNSUPPORTED)}
-ROUTE = dict.fromkeys(("destination", "nexthop"), NEEDED_TEXT)
+ROUTE = dict.fromkeys(("destination", "nexthop"), REQUIRED_STRING)
 IPV6_MODE = Property(allowed=("dhcpv6-stateful", "dhcpv6-stateless", "slaac"), change=REPLACE)
-PORT_NUMBER = Property("integer", least=0, most=65_535)
+PORT_NUMBER = Property("integer", minimum=0, maximum=65_535)
 RULE = {
-    **texts("description", "protocol", "remote_ip_prefix"),
+    **optional_strings("description", "protocol", "remote_ip_prefix"),
     "direction": Property(default="ingress", allowed=("ingress", "egress")),
     "ethertype": Property(default="IPv4", allowed=("IPv4", "IPv6")),
     "port_range_min": PORT_NUMBER,
     "port_range_max": PORT_NUMBER,
 }
-OF_PORT = {  # Properties shared with the ports that a server creates.
+PORT_PROPERTIES = {  # Properties shared with the ports that a server creates.
     "value_specs": MAP,
     "no_fixed_ips": FLAG,
     "allowed_address_pairs": Property(
-        "list", change=IN_PLACE, parts={**texts("mac_address"), "ip_address": NEEDED_TEXT}
+        "list",
+        change=IN_PLACE,
+        parts={**optional_strings("mac_address"), "ip_address": REQUIRED_STRING},
     ),
     "mac_address": TEXT,
     "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
     "port_security_enabled": FLAG,
     "binding:vnic_type": TEXT,
-    **not_built("qos_policy", "propagate_uplink_status"),
+    **not_implemented("qos_policy", "propagate_uplink_status"),
 }
 
 
-class NetworkKind(ApiKind):
+class NeutronResource(RestResource):
     """Base class for Networking API resource types."""
 
-    left_out: ClassVar = frozenset({"value_specs", "tags"})
+    omitted_properties: ClassVar = frozenset({"value_specs", "tags"})
     empty: ClassVar[Mapping[str, Any]] = {  # Values to send when a property is removed.
         **dict.fromkeys(("port_id", "fixed_ip_address", "gateway_ip")),
         **dict.fromkeys(("name", "description", "dns_name", "dns_domain"), ""),
@@ -66,12 +68,12 @@ class NetworkKind(ApiKind):
     }
 
     # Groups of alternative property names. Each group requires exactly one.
-    needed: ClassVar[tuple[tuple[str, ...], ...]] = ()
+    required_alternatives: ClassVar[tuple[tuple[str, ...], ...]] = ()
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate that exactly one of each group of alternative properties is set."""
         validated = super().validate_properties(values, location)
-        for names in self.needed:
+        for names in self.required_alternatives:
             present = [name for name in names if validated[name] is not None]
             if not present:
                 raise TemplateFault(f"Property {' or '.join(names)} not assigned", location)
@@ -81,9 +83,13 @@ class NetworkKind(ApiKind):
                 )
         return validated
 
-    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
+    async def request(
+        self, task: ResourceContext, method: str, target: str, body: Any = None
+    ) -> Any:
         """Call Neutron, with administrator rights if another project owns the resource."""
-        return await task.ask(method, target, body, as_admin=self.for_admins or _is_lent(task))
+        return await task.request(
+            method, target, body, as_admin=self.admin_only or _is_for_other_project(task)
+        )
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, merging in `value_specs`."""
@@ -93,7 +99,7 @@ class NetworkKind(ApiKind):
         """Create the resource, then set its tags with a separate request."""
         resource_id = await super().create(task)
         if task.properties.get("tags"):
-            await self.ask(
+            await self.request(
                 task, "PUT", f"{self.path}/{resource_id}/tags", {"tags": task.properties["tags"]}
             )
         return resource_id
@@ -107,9 +113,9 @@ class NetworkKind(ApiKind):
         }
         body = await self.body(task, changed) | cleared
         if body:
-            await self.ask(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
+            await self.request(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
         if "tags" in changed:
-            await self.ask(
+            await self.request(
                 task, "PUT", f"{self.path}/{task.id}/tags", {"tags": changed["tags"] or []}
             )
 
@@ -129,28 +135,32 @@ class NetworkKind(ApiKind):
         return fixed_ip
 
 
-def _is_lent(task: ResourceContext) -> bool:
+def _is_for_other_project(task: ResourceContext) -> bool:
     return task.properties.get("tenant_id") not in {None, "", task.stack["project_id"]}
 
 
-class SharedKind(NetworkKind):
+class ShareableResource(NeutronResource):
     """Base class for network types that can be shared with all projects.
 
     Sharing and provider or external attributes require administrator rights.
     """
 
-    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
+    async def request(
+        self, task: ResourceContext, method: str, target: str, body: Any = None
+    ) -> Any:
         """Call Neutron, with administrator rights for sharing and provider attributes."""
         values = (body or {}).get(self.singular, {})
         admin_fields = {"shared", "is_default"} & values.keys()
-        as_admin = self.for_admins or _is_lent(task) or any(":" in name for name in values)
+        as_admin = (
+            self.admin_only or _is_for_other_project(task) or any(":" in name for name in values)
+        )
         as_admin = as_admin or bool(
             admin_fields if method == self.method else any(map(values.get, admin_fields))
         )
-        return await task.ask(method, target, body, as_admin=as_admin)
+        return await task.request(method, target, body, as_admin=as_admin)
 
 
-class Net(SharedKind):
+class Net(ShareableResource):
     """OS::Neutron::Net: a network."""
 
     path, singular = f"{BASE}/networks", "network"
@@ -165,21 +175,21 @@ class Net(SharedKind):
         "tenant_id",
     )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "name": TEXT,
         "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
         "shared": Property("boolean", default=False, change=IN_PLACE),
         "port_security_enabled": FLAG,
         "dns_domain": TEXT,
         **ZONED,
-        **not_built("dhcp_agent_ids", "qos_policy"),
+        **not_implemented("dhcp_agent_ids", "qos_policy"),
     }
 
 
 class ProviderNet(Net):
     """OS::Neutron::ProviderNet: an administrator's network on a physical network."""
 
-    for_admins = True
+    admin_only = True
     names: ClassVar = {
         "network_type": "provider:network_type",
         "physical_network": "provider:physical_network",
@@ -201,11 +211,11 @@ class ProviderNet(Net):
     }
 
 
-class Subnet(NetworkKind):
+class Subnet(NeutronResource):
     """OS::Neutron::Subnet: a subnet of a network."""
 
     path, singular = f"{BASE}/subnets", "subnet"
-    needed = (("network", "network_id"),)
+    required_alternatives = (("network", "network_id"),)
     attributes: ClassVar = service_attributes(
         "allocation_pools",
         "cidr",
@@ -219,25 +229,25 @@ class Subnet(NetworkKind):
         "tenant_id",
     )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "network": Property(change=REPLACE, refers="network"),
         "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
         "subnetpool": Property(change=REPLACE, refers="subnetpool"),
-        "prefixlen": Property("integer", least=0, change=REPLACE),
+        "prefixlen": Property("integer", minimum=0, change=REPLACE),
         "cidr": Property(change=REPLACE),
         "name": TEXT,
         "gateway_ip": TEXT,
         "enable_dhcp": Property("boolean", default=True, change=IN_PLACE),
         "dns_nameservers": Property("list", default=[], change=IN_PLACE),
         "allocation_pools": Property(
-            "list", change=IN_PLACE, parts=dict.fromkeys(("start", "end"), NEEDED_TEXT)
+            "list", change=IN_PLACE, parts=dict.fromkeys(("start", "end"), REQUIRED_STRING)
         ),
         "host_routes": Property("list", change=IN_PLACE, parts=ROUTE),
         "ip_version": Property("integer", default=4, allowed=(4, 6), change=REPLACE),
         "ipv6_ra_mode": IPV6_MODE,
         "ipv6_address_mode": IPV6_MODE,
         "tenant_id": Property(change=REPLACE),
-        **not_built("segment"),
+        **not_implemented("segment"),
     }
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
@@ -262,7 +272,7 @@ class Subnet(NetworkKind):
         return fields
 
 
-class SubnetPool(SharedKind):
+class SubnetPool(ShareableResource):
     """OS::Neutron::SubnetPool: a pool from which subnets get their addresses."""
 
     path, singular = f"{BASE}/subnetpools", "subnetpool"
@@ -271,7 +281,7 @@ class SubnetPool(SharedKind):
         *("min_prefixlen", "name", "prefixes", "shared", "tenant_id"),
     )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "name": TEXT,
         "prefixes": Property("list", required=True, change=IN_PLACE),
         "default_prefixlen": NUMBER,
@@ -281,16 +291,18 @@ class SubnetPool(SharedKind):
         "min_prefixlen": NUMBER,
         "shared": Property("boolean", change=REPLACE),
         "tenant_id": Property(change=REPLACE),
-        **not_built("address_scope"),
+        **not_implemented("address_scope"),
     }
 
 
-class Port(NetworkKind):
+class Port(NeutronResource):
     """OS::Neutron::Port: a port on a network."""
 
     path, singular = f"{BASE}/ports", "port"
-    left_out: ClassVar = frozenset({*MORE, "no_fixed_ips", "replacement_policy"})
-    needed = (("network", "network_id"),)
+    omitted_properties: ClassVar = frozenset(
+        {*COMMON_PROPERTIES, "no_fixed_ips", "replacement_policy"}
+    )
+    required_alternatives = (("network", "network_id"),)
     attributes: ClassVar = service_attributes(
         "admin_state_up",
         "allowed_address_pairs",
@@ -309,13 +321,13 @@ class Port(NetworkKind):
         "tenant_id",
     )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "network": Property(change=REPLACE, refers="network"),
         "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
         "name": TEXT,
-        **OF_PORT,
+        **PORT_PROPERTIES,
         "fixed_ips": Property(
-            "list", change=IN_PLACE, parts=texts("subnet", "subnet_id", "ip_address")
+            "list", change=IN_PLACE, parts=optional_strings("subnet", "subnet_id", "ip_address")
         ),
         "replacement_policy": Property(default="AUTO", allowed=("AUTO", ALWAYS), change=IN_PLACE),
         "security_groups": LIST,
@@ -348,8 +360,8 @@ class Port(NetworkKind):
         """Return the port's attributes, including its network and subnet details."""
         port = await super().get_attributes(task)
         names = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
-        subnets = [await task.ask("GET", f"{BASE}/subnets/{name}") for name in names]
-        network = (await task.ask("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
+        subnets = [await task.request("GET", f"{BASE}/subnets/{name}") for name in names]
+        network = (await task.request("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
         return {**port, "network": network, "subnets": [response["subnet"] for response in subnets]}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -377,11 +389,11 @@ async def group(task: ResourceContext, name: Any) -> str:
     return await task.find(f"{BASE}/security-groups", "security_groups", name)
 
 
-class SecurityGroup(NetworkKind):
+class SecurityGroup(NeutronResource):
     """OS::Neutron::SecurityGroup: a security group with its rules."""
 
     path, singular = f"{BASE}/security-groups", "security_group"
-    left_out: ClassVar = frozenset({"rules", "value_specs", "tags"})
+    omitted_properties: ClassVar = frozenset({"rules", "value_specs", "tags"})
     properties: ClassVar = {
         "name": TEXT,
         "description": TEXT,
@@ -391,7 +403,7 @@ class SecurityGroup(NetworkKind):
             change=IN_PLACE,
             parts={
                 **RULE,
-                **texts("remote_group_id"),
+                **optional_strings("remote_group_id"),
                 "remote_mode": Property(allowed=("remote_ip_prefix", "remote_group_id")),
             },
         ),
@@ -421,13 +433,13 @@ class SecurityGroup(NetworkKind):
     ) -> None:
         """Replace all ingress rules, and the egress rules only if `rules` has any."""
         path = f"{BASE}/security-group-rules"
-        existing = (await task.ask("GET", f"{path}?security_group_id={name}"))[
+        existing = (await task.request("GET", f"{path}?security_group_id={name}"))[
             "security_group_rules"
         ]
         directions = {"ingress"} | {entry.get("direction", "ingress") for entry in rules}
         for rule in existing:
             if rule["direction"] in directions:
-                await task.ask("DELETE", f"{path}/{rule['id']}")
+                await task.request("DELETE", f"{path}/{rule['id']}")
         created: list[dict[str, Any]] = []
         for entry in rules:
             body = {key: value for key, value in entry.items() if value not in (None, "")}
@@ -436,11 +448,11 @@ class SecurityGroup(NetworkKind):
                 body["remote_group_id"] = name if other is None else await group(task, other)
             body = {"direction": "ingress", "ethertype": "IPv4", **body, "security_group_id": name}
             if body not in created:  # A group cannot have duplicate rules.
-                await task.ask("POST", path, {"security_group_rule": body})
+                await task.request("POST", path, {"security_group_rule": body})
             created.append(body)
 
 
-class SecurityGroupRule(NetworkKind):
+class SecurityGroupRule(NeutronResource):
     """OS::Neutron::SecurityGroupRule: one rule of a security group."""
 
     path, singular = f"{BASE}/security-group-rules", "security_group_rule"

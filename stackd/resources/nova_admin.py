@@ -8,20 +8,20 @@ from typing import Any, ClassVar
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext
 from stackd.resources.identity import PROJECTS
 from stackd.resources.nova_api import BASE
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.rest_resource import RestResource
 
 
-class Flavor(ApiKind):
+class Flavor(RestResource):
     """OS::Nova::Flavor: a server flavor."""
 
-    path, singular, for_admins = f"{BASE}/flavors", "flavor", True
+    path, singular, admin_only = f"{BASE}/flavors", "flavor", True
     names: ClassVar = {
         "flavorid": "id",
         "ephemeral": "OS-FLV-EXT-DATA:ephemeral",
         "is_public": "os-flavor-access:is_public",
     }
-    left_out: ClassVar = frozenset({"extra_specs", "tenants"})
-    told_as: ClassVar = {"is_public": "os-flavor-access:is_public"}
+    omitted_properties: ClassVar = frozenset({"extra_specs", "tenants"})
+    attribute_fields: ClassVar = {"is_public": "os-flavor-access:is_public"}
     attributes: ClassVar = {"is_public": "whether all projects can use it", "extra_specs": ""}
     properties: ClassVar = {
         "name": Property(change=REPLACE),
@@ -46,7 +46,9 @@ class Flavor(ApiKind):
         """
         flavor_id = await super().create(task)
         values = task.properties
-        await self.specify(task, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"])
+        await self.set_extra_specs(
+            task, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"]
+        )
         await self._sync_access(task, flavor_id)
         return flavor_id
 
@@ -61,13 +63,13 @@ class Flavor(ApiKind):
         for verb, project_ids in (("add", now - before), ("remove", before - now)):
             for project in sorted(project_ids):
                 body = {f"{verb}TenantAccess": {"tenant": project}}
-                await self.ask(task, "POST", f"{self.path}/{flavor_id}/action", body)
+                await self.request(task, "POST", f"{self.path}/{flavor_id}/action", body)
         task.data["projects"] = sorted(now)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the flavor's extra specs and project access."""
         path = f"{self.path}/{task.id}/os-extra_specs"
-        await self.specify(task, path, task.properties["extra_specs"])
+        await self.set_extra_specs(task, path, task.properties["extra_specs"])
         if "tenants" in changed:
             # An earlier release created the flavor without recording its projects.
             if "projects" not in task.data:
@@ -75,11 +77,11 @@ class Flavor(ApiKind):
             await self._sync_access(task, task.id)
 
 
-class HostAggregate(ApiKind):
+class HostAggregate(RestResource):
     """OS::Nova::HostAggregate: a group of hosts with metadata."""
 
-    path, singular, for_admins = f"{BASE}/os-aggregates", "aggregate", True
-    left_out: ClassVar = frozenset({"hosts", "metadata"})
+    path, singular, admin_only = f"{BASE}/os-aggregates", "aggregate", True
+    omitted_properties: ClassVar = frozenset({"hosts", "metadata"})
     properties: ClassVar = {
         "name": Property(required=True, change=IN_PLACE),
         "availability_zone": Property(change=IN_PLACE),
@@ -87,11 +89,13 @@ class HostAggregate(ApiKind):
         "metadata": Property("map", default={}, change=IN_PLACE),
     }
 
-    async def _become(self, task: ResourceContext, name: str, values: Mapping[str, Any]) -> None:
+    async def _sync_hosts_and_metadata(
+        self, task: ResourceContext, name: str, values: Mapping[str, Any]
+    ) -> None:
         """Set the aggregate's hosts and metadata, removing those set earlier."""
 
         async def act(**action: Any) -> None:
-            await self.ask(task, "POST", f"{self.path}/{name}/action", action)
+            await self.request(task, "POST", f"{self.path}/{name}/action", action)
 
         before, after = task.data.get("hosts", []), list(values["hosts"] or ())
         for host_name in (host for host in before if host not in after):
@@ -106,17 +110,17 @@ class HostAggregate(ApiKind):
     async def create(self, task: ResourceContext) -> str:
         """Create the aggregate with its hosts and metadata."""
         aggregate_id = await super().create(task)
-        await self._become(task, aggregate_id, task.properties)
+        await self._sync_hosts_and_metadata(task, aggregate_id, task.properties)
         return aggregate_id
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the aggregate with its hosts and metadata."""
         await super().update(task, changed)
-        await self._become(task, task.id, task.properties)
+        await self._sync_hosts_and_metadata(task, task.id, task.properties)
 
     async def remove(self, task: ResourceContext) -> None:
         """Remove the hosts and delete the aggregate, which must be empty."""
-        await self._become(task, task.id, {"hosts": (), "metadata": {}})
+        await self._sync_hosts_and_metadata(task, task.id, {"hosts": (), "metadata": {}})
         await super().remove(task)
 
 

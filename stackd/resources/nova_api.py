@@ -12,7 +12,7 @@ BASE = "/compute/v2.1"
 TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
 # Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
 # personality files.
-NEWER = "compute 2.67"
+EXTENDED_MICROVERSION = "compute 2.67"
 
 
 async def flavor(task: ResourceContext, name: Any) -> str:

@@ -8,28 +8,28 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, not_built
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, not_implemented
 from stackd.resources.identity import PROJECTS
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.rest_resource import RestResource
 
 
 def limits(*names: str) -> dict[str, Property]:
     """Return the property schemas for a project and the named limits."""
-    limit = Property("integer", change=IN_PLACE, least=-1, description="-1 means unlimited")
+    limit = Property("integer", change=IN_PLACE, minimum=-1, description="-1 means unlimited")
     return {
         "project": Property(required=True, change=REPLACE, refers="project"),
         **dict.fromkeys(names, limit),
     }
 
 
-class Quota(ApiKind):
+class Quota(RestResource):
     """Base class for one project's quotas.
 
     Limits that the template omits use the defaults. Deleting the resource resets all limits to the
     defaults.
     """
 
-    for_admins = True
+    admin_only = True
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring at least one limit."""
@@ -42,10 +42,10 @@ class Quota(ApiKind):
         """Reset the project's quotas, then set the requested limits."""
         path = f"{self.path}/{name}"
         with contextlib.suppress(NotFound):  # The project had no custom quotas.
-            await self.ask(task, "DELETE", path)
+            await self.request(task, "DELETE", path)
         values = {key: value for key, value in task.properties.items() if value is not None}
         del values["project"]
-        await self.ask(task, "PUT", path, {self.singular: values})
+        await self.request(task, "PUT", path, {self.singular: values})
 
     async def create(self, task: ResourceContext) -> str:
         """Set the quotas and return the project's ID as the physical ID."""
@@ -71,7 +71,7 @@ class ServerQuota(Quota):
     properties: ClassVar = limits(
         *("cores", "instances", "key_pairs", "metadata_items", "ram"),
         *("server_groups", "server_group_members"),
-    ) | not_built(
+    ) | not_implemented(
         *("fixed_ips", "floating_ips", "security_groups", "security_group_rules"),
         *("injected_files", "injected_file_content_bytes", "injected_file_path_bytes"),
     )
@@ -93,7 +93,7 @@ class NetworkQuota(Quota):
     properties: ClassVar = limits(
         *("floatingip", "network", "port", "router", "security_group", "security_group_rule"),
         *("subnet", "subnetpool"),
-    ) | not_built("rbac_policy")
+    ) | not_implemented("rbac_policy")
 
 
 KINDS = {

@@ -11,7 +11,7 @@ from typing import Any
 
 from core.errors import Refused
 from stackd.resources.base import ID, Property, ResourceContext, ResourceType, is_empty
-from stackd.resources.registry import is_same_type, kind_of
+from stackd.resources.registry import is_same_type, resource_type_of
 from stackd.template.resolver import has_unknown
 
 # Key in a resource's data: the ID that each name had when it was applied, by "type:name".
@@ -116,7 +116,7 @@ async def unchanged(
     """
     if task.row["physical_id"] is None or not is_same_type(task.row["resolved_type"], target):
         return {}
-    schemas = kind_of(target, task.row["name"]).properties
+    schemas = resource_type_of(target, task.row["name"]).properties
     spellings: dict[str, list[str]] = {}
     for name, schema in schemas.items():
         if has_references({name: schema}):

@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Any, ClassVar
 
 from core.sql.rows import Row
-from stackd.db.stacks import BROKEN_OFF, CHECK, UNTOUCHED
+from stackd.db.stacks import CHECK, INTERRUPTED, UNTOUCHED
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
@@ -41,15 +41,15 @@ from stackd.resources.base import (
     ResourceContext,
     ResourceType,
 )
-from stackd.resources.rest_resource import ApiKind
-from stackd.restore import HELD, is_owed
+from stackd.resources.rest_resource import RestResource
+from stackd.restore import SNAPSHOT_KEY, is_pending
 from stackd.template.definition import CONSOLES, ResolvedTemplate
 from stackd.template.environment import is_template
 from stackd.template.functions import attributes_in
-from stackd.template.hot import nearest, section
-from stackd.template.resolver import NOTHING, UNKNOWN, has_unknown
+from stackd.template.hot import did_you_mean, section
+from stackd.template.resolver import OMITTED, UNKNOWN, has_unknown
 
-KINDS: Mapping[str, ResourceType] = {
+RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **alarm.KINDS,
     **amazon_compute.KINDS,
     **amazon_network.KINDS,
@@ -77,8 +77,8 @@ class External(ResourceType):
 
     properties: ClassVar = {"id": Property(required=True, change=REPLACE)}
 
-    def _other(self, task: ResourceContext) -> ResourceType:
-        return KINDS[task.properties["kind"]]
+    def _underlying_type(self, task: ResourceContext) -> ResourceType:
+        return RESOURCE_TYPES[task.properties["kind"]]
 
     async def create(self, task: ResourceContext) -> str:
         """Verify that the external resource exists and return its ID."""
@@ -86,7 +86,7 @@ class External(ResourceType):
         external_task = ResourceContext(
             task.service, task.stack, {**task.row, "physical_id": name}, task.properties
         )
-        await self._other(task).live_properties(external_task)
+        await self._underlying_type(task).live_properties(external_task)
         return name
 
     async def act(self, task: ResourceContext, action: str) -> None:
@@ -96,12 +96,12 @@ class External(ResourceType):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes as the underlying resource type reports them."""
-        kind = self._other(task)
+        kind = self._underlying_type(task)
         usual = {name: schema.default for name, schema in kind.properties.items()}
         return await kind.get_attributes(ResourceContext(task.service, task.stack, task.row, usual))
 
 
-OUTSIDE, EXTERNAL = "OS::external", External()
+EXTERNAL_TYPE, EXTERNAL = "OS::external", External()
 
 
 def check_external(target: str, row: Row) -> None:
@@ -109,7 +109,7 @@ def check_external(target: str, row: Row) -> None:
 
     The change would count as a replacement and delete the original resource.
     """
-    if target == OUTSIDE and row["physical_id"] and row["resolved_type"] != OUTSIDE:
+    if target == EXTERNAL_TYPE and row["physical_id"] and row["resolved_type"] != EXTERNAL_TYPE:
         text = f"Update to property external_id of {row['name']} is not supported"
         raise TemplateFault(text, kind="NotSupported")
 
@@ -124,14 +124,14 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
     """
     definition, location = design.resources[name], f"resources.{name}"
     target = design.environment.type_of(name, definition.type)
-    kind = kind_of(target, location)
+    kind = resource_type_of(target, location)
     if definition.external_id is not None:
         # Only these types have a service that verifies ownership.
-        if not isinstance(kind, (ApiKind, heat.TestResource)):
+        if not isinstance(kind, (RestResource, heat.TestResource)):
             text = f"external_id is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         return (
-            OUTSIDE,
+            EXTERNAL_TYPE,
             EXTERNAL,
             {"id": design.value(definition.external_id, location), "kind": target},
         )
@@ -150,7 +150,7 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
     if isinstance(kind, nested.Nested):  # A nested stack also changes when its sources do.
         validated[nested.SOURCES] = design.sources
         if referenced := design.nested_references.get(name):
-            validated[nested.ASKED] = sorted(referenced)
+            validated[nested.REFERENCED_MEMBERS] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
             metadata = design.value(definition.metadata, f"{location}.metadata")
             validated[nested.FACADE] = {
@@ -185,7 +185,7 @@ def _resolved_properties(design: ResolvedTemplate, name: str) -> dict[str, Any] 
                 raise
             text = f"Property error: : {location}.{key}: : {error.message}"
             raise TemplateFault(text, kind=error.code) from None
-    return {key: value for key, value in resolved.items() if value is not NOTHING}
+    return {key: value for key, value in resolved.items() if value is not OMITTED}
 
 
 def check(
@@ -231,7 +231,9 @@ def _attribute_references(design: ResolvedTemplate) -> Iterator[tuple[str, str, 
     places: dict[str, Any] = {
         f"resources.{name}": resource.properties
         for name, resource in design.resources.items()
-        if not isinstance(KINDS.get(design.environment.type_of(name, resource.type)), heat.Nothing)
+        if not isinstance(
+            RESOURCE_TYPES.get(design.environment.type_of(name, resource.type)), heat.NoneResource
+        )
     }
     for name, output in design.template.outputs.items():
         is_always = output.condition is None
@@ -253,7 +255,7 @@ def _check_attribute(
     location: str,
     outputs_in: Callable[[str], set[str]],
 ) -> None:
-    kind = kind_of(target, f"resources.{name}")
+    kind = resource_type_of(target, f"resources.{name}")
     available = {*kind.attributes, "show"}
     if isinstance(kind, nested.File):
         available |= outputs_in(design.file(target))
@@ -262,7 +264,7 @@ def _check_attribute(
     if attribute not in available and not attribute.startswith("resource."):
         text = (
             f"The Referenced Attribute ({name} {attribute}) is "
-            f"incorrect.{nearest(attribute, available)}"
+            f"incorrect.{did_you_mean(attribute, available)}"
         )
         raise TemplateFault(text, location, kind="InvalidTemplateAttribute")
 
@@ -277,20 +279,22 @@ def plan_update(
     """
     if row["physical_id"] is None or not is_same_type(row["resolved_type"], target):
         return False, {}
-    kind = kind_of(target, row["name"])
+    kind = resource_type_of(target, row["name"])
     in_effect = ignored_changes.still_in_effect(row, after)
     changes = kind.change({**row["properties"], **in_effect, **live}, after)
     if row["resolved_type"] != target and isinstance(kind, nested.File):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     # Treat the restore as a change of the resource's source.
-    if is_owed(restored, row) and HELD in restored:
+    if is_pending(restored, row) and SNAPSHOT_KEY in restored:
         changes = (
-            kind.change(after, {**after, restored[HELD]["property"]: restored[HELD]["id"]})
+            kind.change(
+                after, {**after, restored[SNAPSHOT_KEY]["property"]: restored[SNAPSHOT_KEY]["id"]}
+            )
             | changes
         )
         # Restoring a snapshot is an explicit request to discard the current contents.
         changes |= {name: REPLACE for name in changes if changes[name] == UNSUPPORTED}
-    elif is_owed(restored, row):
+    elif is_pending(restored, row):
         changes[nested.RESTORED] = IN_PLACE
     return not is_broken(row) and REPLACE not in changes.values(), changes
 
@@ -301,7 +305,9 @@ def is_same_type(first: str, second: str) -> bool:
     Aliases of a type are the same type. So are all template files: clients name them by absolute
     path, and the nested stack compares the resources in them.
     """
-    return first == second or type(kind_of(first, "")) is type(kind_of(second, ""))
+    return first == second or type(resource_type_of(first, "")) is type(
+        resource_type_of(second, "")
+    )
 
 
 class UnsupportedUpdate(TemplateFault):
@@ -338,20 +344,20 @@ def is_broken(row: Row) -> bool:
     if row["action"] == "DELETE" and row["data"].get(UNTOUCHED):
         return False
     is_stack = row["physical_id"] and isinstance(
-        kind_of(row["resolved_type"], row["name"]), nested.Nested
+        resource_type_of(row["resolved_type"], row["name"]), nested.Nested
     )
-    is_unjudged = row["action"] == CHECK and row["reason"] == BROKEN_OFF
+    is_unjudged = row["action"] == CHECK and row["reason"] == INTERRUPTED
     return not (is_stack or is_unjudged) or bool(row["data"].get("marked"))
 
 
-def kind_of(name: str, location: str) -> ResourceType:
+def resource_type_of(name: str, location: str) -> ResourceType:
     """Return a resource type by name, which may be a template's. Raises TemplateFault."""
-    if name in KINDS:
-        return KINDS[name]
-    if name == OUTSIDE:
+    if name in RESOURCE_TYPES:
+        return RESOURCE_TYPES[name]
+    if name == EXTERNAL_TYPE:
         return EXTERNAL
     if is_template(name):
         return nested.FILE
     unsupported.check(name, location)
-    text = f"The Resource Type ({name}) could not be found.{nearest(name, KINDS)}"
+    text = f"The Resource Type ({name}) could not be found.{did_you_mean(name, RESOURCE_TYPES)}"
     raise TemplateFault(text, location, kind="ResourceTypeNotFound")

@@ -17,7 +17,7 @@ def service_attributes(*names: str) -> dict[str, str]:
     return dict.fromkeys(names, "as reported by the backing service")
 
 
-class ApiKind(ResourceType):
+class RestResource(ResourceType):
     """Resource type backed by a REST collection.
 
     Attributes:
@@ -32,29 +32,35 @@ class ApiKind(ResourceType):
     singular: ClassVar[str]
     names: ClassVar[Mapping[str, str]] = {}
     # Properties that are not sent as body fields.
-    left_out: ClassVar[frozenset[str]] = frozenset()
+    omitted_properties: ClassVar[frozenset[str]] = frozenset()
     busy: ClassVar[frozenset[str]] = frozenset()
     failed: ClassVar[frozenset[str]] = frozenset()
     # Statuses in which the resource cannot be deleted yet.
-    held: ClassVar[frozenset[str]] = frozenset()
+    undeletable: ClassVar[frozenset[str]] = frozenset()
     method: ClassVar[str] = "PUT"  # HTTP method for updates.
     # Lowest API microversion that supports all of the properties.
     version: ClassVar[str] = ""
     # Heat attribute name -> API field name, where they differ.
-    told_as: ClassVar[Mapping[str, str]] = {}
+    attribute_fields: ClassVar[Mapping[str, str]] = {}
 
-    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
+    async def request(
+        self, task: ResourceContext, method: str, target: str, body: Any = None
+    ) -> Any:
         """Call the backing service with the required rights and microversion."""
-        return await task.ask(method, target, body, version=self.version, as_admin=self.for_admins)
+        return await task.request(
+            method, target, body, version=self.version, as_admin=self.admin_only
+        )
 
-    async def specify(self, task: ResourceContext, path: str, specs: Mapping[str, Any]) -> None:
+    async def set_extra_specs(
+        self, task: ResourceContext, path: str, specs: Mapping[str, Any]
+    ) -> None:
         """Replace the extra specs at `path` with `specs`, converted to strings."""
-        existing = (await self.ask(task, "GET", path))["extra_specs"]
+        existing = (await self.request(task, "GET", path))["extra_specs"]
         for name in existing.keys() - specs.keys():
-            await self.ask(task, "DELETE", f"{path}/{quote(name, safe='')}")
+            await self.request(task, "DELETE", f"{path}/{quote(name, safe='')}")
         if specs:
             body = {"extra_specs": {name: str(value) for name, value in specs.items()}}
-            await self.ask(task, "POST", path, body)
+            await self.request(task, "POST", path, body)
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Convert properties to request body fields."""
@@ -62,7 +68,7 @@ class ApiKind(ResourceType):
         return {
             self.names.get(name, name): value
             for name, value in properties.items()
-            if value is not None and name not in self.left_out
+            if value is not None and name not in self.omitted_properties
         }
 
     async def create(self, task: ResourceContext) -> str:
@@ -70,7 +76,7 @@ class ApiKind(ResourceType):
         body = await self.body(task, task.properties)
         if "name" in self.properties:
             body.setdefault("name", task.generated_name())
-        response = await self.ask(task, "POST", self.path, {self.singular: body})
+        response = await self.request(task, "POST", self.path, {self.singular: body})
         return str(response[self.singular]["id"])
 
     async def adopt(self, task: ResourceContext) -> str:
@@ -78,9 +84,9 @@ class ApiKind(ResourceType):
         await self.check(task)
         return task.id
 
-    async def seen(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, task: ResourceContext) -> dict[str, Any]:
         """Fetch the resource from its service. Raises NotFound."""
-        document: dict[str, Any] = (await self.ask(task, "GET", f"{self.path}/{task.id}"))[
+        document: dict[str, Any] = (await self.request(task, "GET", f"{self.path}/{task.id}"))[
             self.singular
         ]
         return document
@@ -89,19 +95,19 @@ class ApiKind(ResourceType):
         """Return True once the status is not busy. Raises Refused for a failed status."""
         if not self.busy:
             return True
-        current = await self.seen(task)
+        current = await self.show(task)
         if current["status"] in self.failed:
-            raise Refused("Failed", self.why(current))
+            raise Refused("Failed", self.failure_reason(current))
         return current["status"] not in self.busy
 
-    def why(self, current: Mapping[str, Any]) -> str:
+    def failure_reason(self, current: Mapping[str, Any]) -> str:
         """Return the service's failure message, or else describe the status."""
         fault = current.get("fault") or {}
         return str(fault.get("message") or f"the resource is in status {current['status']}")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return current values of the scalar, updatable properties that the template sets."""
-        current, live_values = await self.seen(task), dict[str, Any]()
+        current, live_values = await self.show(task), dict[str, Any]()
         for name, schema in self.properties.items():
             now = current.get(self.names.get(name, name))
             is_plain = schema.change == IN_PLACE and isinstance(now, (str, int, bool))
@@ -112,18 +118,18 @@ class ApiKind(ResourceType):
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send the changed properties to the service."""
         if body := await self.body(task, changed):
-            await self.ask(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
+            await self.request(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
 
     async def remove(self, task: ResourceContext) -> None:
         """Delete the resource. Raises Conflict while another operation is in progress."""
-        if self.held and (status := (await self.seen(task))["status"]) in self.held:
+        if self.undeletable and (status := (await self.show(task))["status"]) in self.undeletable:
             raise Conflict("Busy", f"the resource is in status {status}")
-        await self.ask(task, "DELETE", f"{self.path}/{task.id}")
+        await self.request(task, "DELETE", f"{self.path}/{task.id}")
 
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the service no longer finds the resource."""
         try:
-            await self.seen(task)
+            await self.show(task)
         except NotFound:
             return True
         return False
@@ -135,16 +141,16 @@ class ApiKind(ResourceType):
 
     async def check(self, task: ResourceContext) -> None:
         """Raise Refused if the resource is missing or has failed."""
-        current = await self.seen(task)
+        current = await self.show(task)
         if self.failed and current["status"] in self.failed:
-            raise Refused("Failed", self.why(current))
+            raise Refused("Failed", self.failure_reason(current))
 
     def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Mark changed attributes as unknown under both their API and Heat names."""
         names = {self.names.get(name, name) for name in changed}
-        names |= {name for name, other in self.told_as.items() if other in names}
+        names |= {name for name, other in self.attribute_fields.items() if other in names}
         predicted_show = super().preview_attributes(
             current_attributes.get("show", {}), after, names
         )
@@ -155,6 +161,6 @@ class ApiKind(ResourceType):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the service's fields as attributes, with all of them under `show`."""
-        current = await self.seen(task)
-        renamed = {name: current.get(other) for name, other in self.told_as.items()}
+        current = await self.show(task)
+        renamed = {name: current.get(other) for name, other in self.attribute_fields.items()}
         return {**current, **renamed, "show": current}

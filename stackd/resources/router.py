@@ -7,36 +7,38 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import NotFound
-from stackd.resources.amazon_network import outer_network
+from stackd.resources.amazon_network import external_network
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
     Property,
     ResourceContext,
-    not_built,
-    texts,
+    not_implemented,
+    optional_strings,
 )
 from stackd.resources.network import (
     BASE,
+    COMMON_PROPERTIES,
     FIXED_ZONE_HINTS,
-    MORE,
     NUMBER,
     ROUTE,
     TEXT,
     ZONED,
-    NetworkKind,
+    NeutronResource,
 )
 from stackd.resources.rest_resource import service_attributes
 
 GATEWAY = {
-    **texts("network", "network_id"),
+    **optional_strings("network", "network_id"),
     "enable_snat": Property("boolean"),
-    "external_fixed_ips": Property("list", parts=texts("ip_address", "subnet", "subnet_id")),
+    "external_fixed_ips": Property(
+        "list", parts=optional_strings("ip_address", "subnet", "subnet_id")
+    ),
 }
 
 
-class Router(NetworkKind):
+class Router(NeutronResource):
     """OS::Neutron::Router."""
 
     path, singular = f"{BASE}/routers", "router"
@@ -44,12 +46,12 @@ class Router(NetworkKind):
         "admin_state_up", "external_gateway_info", "name", "status", "tenant_id"
     )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "name": TEXT,
         "external_gateway_info": Property("map", change=IN_PLACE, parts=GATEWAY),
         **ZONED,
         **FIXED_ZONE_HINTS,
-        **not_built("l3_agent_id", "l3_agent_ids"),
+        **not_implemented("l3_agent_id", "l3_agent_ids"),
         "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
         "distributed": Property("boolean", change=REPLACE),
         "ha": Property("boolean", change=REPLACE),
@@ -71,11 +73,11 @@ class Router(NetworkKind):
         return body
 
 
-class RouterInterface(NetworkKind):
+class RouterInterface(NeutronResource):
     """OS::Neutron::RouterInterface: a change to a router, not a separate object."""
 
     path, singular = f"{BASE}/routers", "router"
-    needed = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
+    required_alternatives = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
     properties: ClassVar = {
         "router": Property(change=REPLACE, refers="router"),
         "router_id": Property(change=REPLACE, refers="router", alias_of="router"),
@@ -99,7 +101,7 @@ class RouterInterface(NetworkKind):
                     task, properties["subnet"] or properties["subnet_id"]
                 )
             }
-        await task.ask("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
+        await task.request("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
         task.data |= {"router": router, "leg": leg}
         return f"{router}:{next(iter(leg))}={next(iter(leg.values()))}"
 
@@ -107,12 +109,12 @@ class RouterInterface(NetworkKind):
         """Remove the interface from the router."""
         if "router" in task.data:
             path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
-            await task.ask("PUT", path, task.data["leg"])
+            await task.request("PUT", path, task.data["leg"])
 
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the router lacks the interface."""
         (name, value), router = next(iter(task.data["leg"].items())), task.data["router"]
-        legs = (await task.ask("GET", f"{BASE}/ports?device_id={router}"))["ports"]
+        legs = (await task.request("GET", f"{BASE}/ports?device_id={router}"))["ports"]
         attached_ids = {port["id"] for port in legs} | {
             address["subnet_id"] for port in legs for address in port["fixed_ips"]
         }
@@ -135,7 +137,7 @@ class RouterInterface(NetworkKind):
         return {}
 
 
-class ExtraRouteSet(NetworkKind):
+class ExtraRouteSet(NeutronResource):
     """OS::Neutron::ExtraRouteSet: routes added to a router's existing routes."""
 
     path, singular = f"{BASE}/routers", "router"
@@ -147,7 +149,7 @@ class ExtraRouteSet(NetworkKind):
     async def _change_routes(self, task: ResourceContext, verb: str, routes: list[Any]) -> None:
         if routes:
             path = f"{self.path}/{task.data['router']}/{verb}_extraroutes"
-            await task.ask("PUT", path, {"router": {"routes": routes}})
+            await task.request("PUT", path, {"router": {"routes": routes}})
 
     async def create(self, task: ResourceContext) -> str:
         """Add the routes to the router and return the router ID."""
@@ -166,7 +168,7 @@ class ExtraRouteSet(NetworkKind):
 
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the router lacks any of the routes."""
-        now = (await self.seen(task))["routes"]
+        now = (await self.show(task))["routes"]
         for route in task.data["routes"]:
             if route not in now:
                 raise NotFound("NotFound", f"the router has no route to {route['destination']}")
@@ -189,22 +191,22 @@ class ExtraRouteSet(NetworkKind):
 class ExtraRoute(ExtraRouteSet):
     """OS::Neutron::ExtraRoute: a route set that contains a single route."""
 
-    words: ClassVar = {
+    template_properties: ClassVar = {
         "router_id": Property(required=True, change=REPLACE, refers="router"),
         **dict.fromkeys(ROUTE, Property(required=True, change=IN_PLACE)),
     }
 
     def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
         """Validate the properties and convert them to those of a route set."""
-        route = self.taken(self.words, properties, path)
+        route = self.validate_against(self.template_properties, properties, path)
         return {"router": route.pop("router_id"), "routes": [route]}
 
 
-class RouterGateway(NetworkKind):
+class RouterGateway(NeutronResource):
     """OS::Neutron::RouterGateway: the external gateway of a router."""
 
     path, singular = f"{BASE}/routers", "router"
-    needed = (("network", "network_id"),)
+    required_alternatives = (("network", "network_id"),)
     properties: ClassVar = {
         "router_id": Property(required=True, change=REPLACE, refers="router"),
         "network": Property(change=REPLACE, refers="network"),
@@ -217,12 +219,12 @@ class RouterGateway(NetworkKind):
         router = await task.find(f"{BASE}/routers", "routers", properties["router_id"])
         outer = await self.network(task, properties["network"] or properties["network_id"])
         body = {"router": {"external_gateway_info": {"network_id": outer}}}
-        await task.ask("PUT", f"{self.path}/{router}", body)
+        await task.request("PUT", f"{self.path}/{router}", body)
         task.data |= {"router": router, "network": outer}
         return f"{router}:{outer}"
 
     async def _has(self, task: ResourceContext) -> bool:
-        router = (await task.ask("GET", f"{self.path}/{task.data['router']}"))["router"]
+        router = (await task.request("GET", f"{self.path}/{task.data['router']}"))["router"]
         return bool(
             (router["external_gateway_info"] or {}).get("network_id") == task.data["network"]
         )
@@ -231,7 +233,7 @@ class RouterGateway(NetworkKind):
         """Clear the gateway if it still uses this resource's network."""
         if await self._has(task):
             body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
-            await task.ask("PUT", f"{self.path}/{task.data['router']}", body)
+            await task.request("PUT", f"{self.path}/{task.data['router']}", body)
 
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the router has a different gateway or none."""
@@ -254,7 +256,7 @@ class RouterGateway(NetworkKind):
         return {}
 
 
-class FloatingIP(NetworkKind):
+class FloatingIP(NeutronResource):
     """OS::Neutron::FloatingIP."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
@@ -266,9 +268,11 @@ class FloatingIP(NetworkKind):
         "router_id",
         "tenant_id",
     )
-    needed: ClassVar[tuple[tuple[str, ...], ...]] = (("floating_network", "floating_network_id"),)
+    required_alternatives: ClassVar[tuple[tuple[str, ...], ...]] = (
+        ("floating_network", "floating_network_id"),
+    )
     properties: ClassVar = {
-        **MORE,
+        **COMMON_PROPERTIES,
         "floating_network": Property(change=REPLACE, refers="network"),
         "floating_network_id": Property(
             change=REPLACE, refers="network", alias_of="floating_network"
@@ -291,7 +295,7 @@ class FloatingIP(NetworkKind):
         return body
 
 
-class FloatingIPAssociation(NetworkKind):
+class FloatingIPAssociation(NeutronResource):
     """OS::Neutron::FloatingIPAssociation: maps a floating IP to a port."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
@@ -311,7 +315,7 @@ class FloatingIPAssociation(NetworkKind):
         """Associate the floating IP with the port."""
         where = {name: task.properties[name] for name in ("port_id", "fixed_ip_address")}
         body = {"floatingip": {name: value for name, value in where.items() if value}}
-        await task.ask("PUT", f"{self.path}/{task.properties['floatingip_id']}", body)
+        await task.request("PUT", f"{self.path}/{task.properties['floatingip_id']}", body)
         return str(task.properties["floatingip_id"])
 
     def port(self, task: ResourceContext) -> Any:
@@ -320,18 +324,18 @@ class FloatingIPAssociation(NetworkKind):
 
     async def remove(self, task: ResourceContext) -> None:
         """Disassociate the floating IP if it still maps to the target port."""
-        floating_ip = await self.seen(task)
+        floating_ip = await self.show(task)
         if floating_ip["port_id"] == self.port(task):
-            await task.ask("PUT", f"{self.path}/{task.id}", {"floatingip": {"port_id": None}})
+            await task.request("PUT", f"{self.path}/{task.id}", {"floatingip": {"port_id": None}})
 
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the floating IP no longer maps to the target port."""
-        if (await self.seen(task))["port_id"] != self.port(task):
+        if (await self.show(task))["port_id"] != self.port(task):
             raise NotFound("NotFound", "the floating IP is no longer associated with the port")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return the port that the floating IP currently maps to."""
-        return {"port_id": (await self.seen(task))["port_id"]}
+        return {"port_id": (await self.show(task))["port_id"]}
 
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True, because disassociation is synchronous."""
@@ -339,7 +343,7 @@ class FloatingIPAssociation(NetworkKind):
         return True
 
 
-class PortForward(NetworkKind):
+class PortForward(NeutronResource):
     """OS::Neutron::FloatingIPPortForward: forwards one TCP or UDP port to a server."""
 
     path, singular = f"{BASE}/floatingips", "port_forwarding"
@@ -367,34 +371,36 @@ class PortForward(NetworkKind):
     async def create(self, task: ResourceContext) -> str:
         """Create the port forwarding under its floating IP."""
         task.data["address"] = quote(task.properties["floating_ip"], safe="")
-        response = await task.ask("POST", self._top(task), await self.body(task, task.properties))
+        response = await task.request(
+            "POST", self._top(task), await self.body(task, task.properties)
+        )
         return str(response[self.singular]["id"])
 
-    async def seen(self, task: ResourceContext) -> dict[str, Any]:
-        return dict((await task.ask("GET", f"{self._top(task)}/{task.id}"))[self.singular])
+    async def show(self, task: ResourceContext) -> dict[str, Any]:
+        return dict((await task.request("GET", f"{self._top(task)}/{task.id}"))[self.singular])
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the port forwarding is missing."""
-        await self.seen(task)
+        await self.show(task)
         return {}
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send all properties again, regardless of which ones changed."""
         del changed
-        await task.ask(
+        await task.request(
             "PUT", f"{self._top(task)}/{task.id}", await self.body(task, task.properties)
         )
 
     async def remove(self, task: ResourceContext) -> None:
-        await task.ask("DELETE", f"{self._top(task)}/{task.id}")
+        await task.request("DELETE", f"{self._top(task)}/{task.id}")
 
 
 class ServerFloatingIP(FloatingIP):
     """OS::Nova::FloatingIP: the floating IP type used by older templates."""
 
-    needed = ()
+    required_alternatives = ()
     properties: ClassVar = {"pool": Property(change=REPLACE, refers="network")}
-    told_as: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
+    attribute_fields: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
     async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
@@ -402,7 +408,7 @@ class ServerFloatingIP(FloatingIP):
 
         `pool` names an external network and defaults to the first one in the cloud.
         """
-        pool = properties["pool"] or await outer_network(task)
+        pool = properties["pool"] or await external_network(task)
         return {"floating_network_id": await self.network(task, pool)}
 
 
@@ -417,14 +423,16 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
     async def create(self, task: ResourceContext) -> str:
         """Associate the floating IP with the server's oldest port."""
         properties = task.properties
-        ports = (await task.ask("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
+        ports = (await task.request("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
             "ports"
         ]
         if not ports:
             raise NotFound("NotFound", f"the server {properties['server_id']} has no port")
         port = min(ports, key=lambda candidate: (candidate["created_at"], candidate["id"]))["id"]
         floating_ip_id = await task.find(self.path, "floatingips", properties["floating_ip"])
-        await task.ask("PUT", f"{self.path}/{floating_ip_id}", {"floatingip": {"port_id": port}})
+        await task.request(
+            "PUT", f"{self.path}/{floating_ip_id}", {"floatingip": {"port_id": port}}
+        )
         task.data["port"] = port
         return floating_ip_id
 

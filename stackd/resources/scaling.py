@@ -94,7 +94,7 @@ class AutoScalingGroup(ResourceGroup):
         if task.row["status"] == stacks.FAILED and before is not None:
             task.data["size"] = before
         if pinned := task.data.get(PINNED):
-            names = {row["name"] for row in await self.held(task)}
+            names = {row["name"] for row in await self.member_rows(task)}
             task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
         await super().plan(task)
 
@@ -113,7 +113,7 @@ class ScalingPolicy(Handle):
             required=True, allowed=(CHANGE, EXACT, PERCENT), change=IN_PLACE
         ),
         "scaling_adjustment": Property("number", required=True, change=IN_PLACE),
-        "min_adjustment_step": Property("integer", least=0, change=IN_PLACE),
+        "min_adjustment_step": Property("integer", minimum=0, change=IN_PLACE),
         "cooldown": Property("number", default=0, change=IN_PLACE),
     }
     attributes: ClassVar = {
@@ -144,7 +144,7 @@ class ScalingPolicy(Handle):
         if row["status"] == stacks.FAILED and reached is not None:
             group.data["size"] = reached
         before = GROUP.size(group)
-        group.data["size"] = after = adjusted(before, properties)
+        group.data["size"] = after = adjusted_size(before, properties)
         after = group.data["size"] = GROUP.size(group)
         if after == before:
             return
@@ -153,7 +153,9 @@ class ScalingPolicy(Handle):
         group.data["before"] = before
         columns = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS, "data": group.data}
         await rows.update(db, stacks.RESOURCES, row["id"], columns)
-        await stacks.note(db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"})
+        await stacks.record_event(
+            db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"}
+        )
         while True:  # Mark every enclosing stack as updating too.
             changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
             changes |= {"reason": f"{row['name']} is scaled", "started_us": service.now_us()}
@@ -163,7 +165,7 @@ class ScalingPolicy(Handle):
             if owner["owner_id"] is None:
                 break
             inside, owner = owner["id"], await stacks.get(db, owner["owner_id"])
-            _check_rest(owner)
+            _check_scalable(owner)
             resource_rows = await stacks.resources_of(db, owner["id"])
             for resource_row in resource_rows:
                 if resource_row["physical_id"] == inside:
@@ -189,11 +191,11 @@ async def _group(db: Connection, task: ResourceContext) -> tuple[Row, Row]:
     owner = await stacks.get(db, matches[0]["stack_id"]) if matches else None
     if owner is None or owner["project_id"] != task.stack["project_id"]:
         raise NotFound("NotFound", f"there is no group {name[:80]}")
-    _check_rest(owner)
+    _check_scalable(owner)
     return matches[0], owner
 
 
-def _check_rest(owner: Row) -> None:
+def _check_scalable(owner: Row) -> None:
     """Raise Refused if the stack's state does not allow scaling.
 
     This covers stacks that are being changed, deleted, suspended or partly restored, so that an
@@ -201,7 +203,7 @@ def _check_rest(owner: Row) -> None:
     """
     if owner["status"] == stacks.IN_PROGRESS:
         raise Refused("ActionInProgress", f"{owner['name']} is currently being changed")
-    is_half_restored = restore.of(owner["definition"]).get("mark")
+    is_half_restored = restore.order_of(owner["definition"]).get("mark")
     if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
     if _has_unfinished_update(owner):  # Scaling would resume the update, including its deletions.
@@ -218,11 +220,11 @@ def _has_unfinished_update(stack: Row) -> bool:
         return False
     return any(
         stack["previous_definition"][part] != stack["definition"][part]
-        for part in abandon_adopt.PARTS
+        for part in abandon_adopt.DEFINITION_FIELDS
     )
 
 
-def adjusted(size: int, policy: Mapping[str, Any]) -> int:
+def adjusted_size(size: int, policy: Mapping[str, Any]) -> int:
     """Return the size of a group after applying a scaling policy. Pure."""
     step = policy["scaling_adjustment"]
     if policy["adjustment_type"] == EXACT:

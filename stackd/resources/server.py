@@ -23,11 +23,11 @@ from stackd.resources.base import (
     UNSUPPORTED,
     Property,
     ResourceContext,
-    not_built,
+    not_implemented,
 )
 from stackd.resources.key_pair import KeyPair
-from stackd.resources.nova_api import BASE, NEWER, TAGGED, flavor
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.nova_api import BASE, EXTENDED_MICROVERSION, TAGGED, flavor
+from stackd.resources.rest_resource import RestResource
 from stackd.resources.server_disks import block_device_mappings
 from stackd.resources.server_group import ServerGroup
 from stackd.resources.server_interfaces import (
@@ -43,15 +43,15 @@ from stackd.resources.server_properties import (
     DISK,
     IGNORED,
     INTERFACE,
-    KEEPING,
     OLD_DISK,
     RAW,
     REBUILD,
+    REBUILD_PRESERVE_EPHEMERAL,
     REPLACED,
     RESIZE,
     TRANSPORTS,
     allocated,
-    as_texts,
+    as_strings,
     encoded,
     is_fixed,
     is_port,
@@ -60,10 +60,10 @@ from stackd.resources.volume import IMAGES, image, is_shared
 from stackd.template import user_data
 from stackd.template.resolver import UNKNOWN
 
-ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # Server status after each action.
+STATUS_AFTER_ACTION = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # Server status after each action.
 
 
-class Server(ApiKind):
+class Server(RestResource):
     """OS::Nova::Server."""
 
     path, singular = f"{BASE}/servers", "server"
@@ -73,7 +73,9 @@ class Server(ApiKind):
         "name": Property(change=IN_PLACE),
         "image": Property(change=IN_PLACE, refers="image"),
         "image_update_policy": Property(
-            default=REBUILD, allowed=(REBUILD, REPLACED, KEEPING), change=IN_PLACE
+            default=REBUILD,
+            allowed=(REBUILD, REPLACED, REBUILD_PRESERVE_EPHEMERAL),
+            change=IN_PLACE,
         ),
         "flavor": Property(required=True, change=IN_PLACE, refers="flavor"),
         "flavor_update_policy": Property(
@@ -90,7 +92,10 @@ class Server(ApiKind):
             default=REPLACED, allowed=(REPLACED, IGNORED, REBUILD), change=IN_PLACE
         ),
         "software_config_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, change=IN_PLACE, unbuilt=("ZAQAR_MESSAGE",)
+            default=TRANSPORTS[0],
+            allowed=TRANSPORTS,
+            change=IN_PLACE,
+            unsupported_values=("ZAQAR_MESSAGE",),
         ),
         "metadata": Property("map", change=IN_PLACE),
         "availability_zone": Property(change=REPLACE),
@@ -102,7 +107,7 @@ class Server(ApiKind):
         "diskConfig": Property(allowed=("AUTO", "MANUAL"), change=REPLACE),
         "tags": Property("list", change=IN_PLACE),
         "personality": Property("map", description="file contents by path", change=REPLACE),
-        **not_built("admin_user", "deployment_swift_data", "reservation_id"),
+        **not_implemented("admin_user", "deployment_swift_data", "reservation_id"),
     }
     attributes: ClassVar = {
         "addresses": "addresses with their port IDs, by network name and network ID",
@@ -155,7 +160,7 @@ class Server(ApiKind):
             policy = after[f"{name}_update_policy"]
             if policy == REPLACED:
                 changes[name] = REPLACE
-            elif policy in {REBUILD, KEEPING} and not can_rebuild:
+            elif policy in {REBUILD, REBUILD_PRESERVE_EPHEMERAL} and not can_rebuild:
                 changes[name] = UNSUPPORTED
         if "networks" in changes and is_fixed(before["networks"], after["networks"]):
             changes["networks"] = UNSUPPORTED
@@ -198,7 +203,7 @@ class Server(ApiKind):
             "flavorRef": await flavor(task, properties["flavor"]),
             "networks": allocated(networks)
             or [await network_request(task, entry) for entry in networks],
-            "metadata": as_texts(properties["metadata"]),
+            "metadata": as_strings(properties["metadata"]),
         }
         if properties["image"]:
             body["imageRef"] = await image(task, properties["image"])
@@ -217,12 +222,12 @@ class Server(ApiKind):
             body["block_device_mapping_v2"] = disks
         if properties["user_data_format"] == AGENT:
             task.data["secret"] = wait_conditions.secret(task)
-        if text := await self._for_guest(task):
+        if text := await self._encoded_user_data(task):
             body["user_data"] = text
         if files := properties["personality"]:
             body["personality"] = [
                 {"path": path, "contents": encoded(contents)}
-                for path, contents in as_texts(files).items()
+                for path, contents in as_strings(files).items()
             ]
         request: dict[str, Any] = {"server": body}
         if properties["scheduler_hints"]:
@@ -232,7 +237,7 @@ class Server(ApiKind):
             await self._tag(task, server_id, properties["tags"])
         return server_id
 
-    async def _for_guest(self, task: ResourceContext) -> str:
+    async def _encoded_user_data(self, task: ResourceContext) -> str:
         """Return the user data in its configured format, encoded as base64."""
         properties = task.properties
         text = (
@@ -245,7 +250,7 @@ class Server(ApiKind):
         return encoded(text)
 
     async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
-        await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
+        await task.request("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
 
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True once the server is deleted, and then delete its implicit ports."""
@@ -262,7 +267,7 @@ class Server(ApiKind):
         if len(value) != 36 or " " in value:
             return value
         try:
-            return str((await task.ask("GET", path))["software_config"]["config"])
+            return str((await task.request("GET", path))["software_config"]["config"])
         except NotFound:
             return value
 
@@ -275,7 +280,7 @@ class Server(ApiKind):
         template_ports = {entry.get("port") for entry in task.properties["networks"] or ()} - {None}
         if not template_ports:
             return True
-        if (await self.seen(task))["status"] in self.failed:
+        if (await self.show(task))["status"] in self.failed:
             policy = task.row["deletion_policy"]
             if policy != "Delete" and (task.row["action"], task.row["status"]) != (CREATE, FAILED):
                 text = (
@@ -289,12 +294,12 @@ class Server(ApiKind):
         path = f"{self.path}/{task.id}/os-interface"
         ports = [
             interface["port_id"]
-            for interface in (await task.ask("GET", path))["interfaceAttachments"]
+            for interface in (await task.request("GET", path))["interfaceAttachments"]
         ]
         attached_ports = [port_id for port_id in ports if port_id in template_ports]
         if attached_ports:
             with contextlib.suppress(Conflict):  # The server is busy.
-                await task.ask("DELETE", f"{path}/{attached_ports[0]}")
+                await task.request("DELETE", f"{path}/{attached_ports[0]}")
         return not attached_ports
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
@@ -302,9 +307,9 @@ class Server(ApiKind):
 
         A resize follows a rebuild, because a server performs one operation at a time.
         """
-        server = await self.seen(task)
+        server = await self.show(task)
         if server["status"] == "VERIFY_RESIZE":
-            await task.ask("POST", f"{self.path}/{task.id}/action", {"confirmResize": None})
+            await task.request("POST", f"{self.path}/{task.id}/action", {"confirmResize": None})
             return False
         flavor_id = task.data.get("flavor", server["flavor"]["id"])
         if (
@@ -318,12 +323,12 @@ class Server(ApiKind):
         # A password change calls the host, so it runs after everything else.
         if task.data.get("password"):
             body = {"changePassword": {"adminPass": task.properties["admin_pass"]}}
-            await task.ask("POST", f"{self.path}/{task.id}/action", body)
+            await task.request("POST", f"{self.path}/{task.id}/action", body)
         return True
 
     async def _resize(self, task: ResourceContext, size: str) -> None:
         body = {"resize": {"flavorRef": size}}
-        await task.ask("POST", f"{self.path}/{task.id}/action", body)
+        await task.request("POST", f"{self.path}/{task.id}/action", body)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the name, metadata, tags, interfaces, image and flavor."""
@@ -331,8 +336,8 @@ class Server(ApiKind):
             await super().update(task, {"name": changed["name"]})
         # Metadata cannot change while another operation is running.
         if "metadata" in changed:
-            body = {"metadata": as_texts(changed["metadata"])}
-            await task.ask("PUT", f"{self.path}/{task.id}/metadata", body)
+            body = {"metadata": as_strings(changed["metadata"])}
+            await task.request("PUT", f"{self.path}/{task.id}/metadata", body)
         if "tags" in changed:
             await self._tag(task, task.id, changed["tags"] or [])
         if "networks" in changed:
@@ -342,13 +347,16 @@ class Server(ApiKind):
         task.data["password"] = bool(changed.get("admin_pass"))
         properties, rebuild = task.properties, dict[str, Any]()
         if "user_data" in changed and properties["user_data_update_policy"] == REBUILD:
-            rebuild["user_data"] = await self._for_guest(task) or None
+            rebuild["user_data"] = await self._encoded_user_data(task) or None
         if rebuild or "image" in changed:
             rebuild["imageRef"] = await image(task, properties["image"])
-            if properties["image_update_policy"] == KEEPING:
+            if properties["image_update_policy"] == REBUILD_PRESERVE_EPHEMERAL:
                 rebuild["preserve_ephemeral"] = True
-            path, version = f"{self.path}/{task.id}/action", NEWER if "user_data" in rebuild else ""
-            await task.ask("POST", path, {"rebuild": rebuild}, version=version)
+            path, version = (
+                f"{self.path}/{task.id}/action",
+                EXTENDED_MICROVERSION if "user_data" in rebuild else "",
+            )
+            await task.request("POST", path, {"rebuild": rebuild}, version=version)
         if "flavor" in changed:
             size = await flavor(task, changed["flavor"])
             if rebuild:
@@ -380,20 +388,22 @@ class Server(ApiKind):
         if action == CHECK:
             await self.check(task)
             return
-        server = await self.seen(task)
+        server = await self.show(task)
         if doing := server["OS-EXT-STS:task_state"]:
             raise Unavailable("Busy", f"the server is in task state {doing}")
         if action == SNAPSHOT:
             await self._snapshot(task)
-        elif server["status"] != ACTED[action]:
-            await task.ask("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
+        elif server["status"] != STATUS_AFTER_ACTION[action]:
+            await task.request("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
 
     async def _snapshot(self, task: ResourceContext) -> None:
         """Create an image of the server, unless it boots from a volume."""
         task.data.pop("snapshot", None)
         if task.properties["image"]:
             name = f"{task.generated_name()}-{task.stack['revision']}"
-            await task.ask("POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}})
+            await task.request(
+                "POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}}
+            )
             snapshot = {"path": IMAGES, "id": await image(task, name), "property": "image"}
             task.data["snapshot"] = {**snapshot, "instead_of": {"image": task.properties["image"]}}
 
@@ -403,14 +413,14 @@ class Server(ApiKind):
             snapshot = task.data.get("snapshot")
             if snapshot is None:
                 return True
-            status = (await task.ask("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
+            status = (await task.request("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
             if status in {"killed", "deleted"}:
                 raise Refused("Failed", f"its image is in status {status}")
             return bool(status == "active")
-        server = await self.seen(task)
+        server = await self.show(task)
         if server["status"] in self.failed:
-            raise Refused("Failed", self.why(server))
-        return action == CHECK or server["status"] == ACTED[action]
+            raise Refused("Failed", self.failure_reason(server))
+        return action == CHECK or server["status"] == STATUS_AFTER_ACTION[action]
 
     def preview_attributes(
         self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]
@@ -421,7 +431,7 @@ class Server(ApiKind):
 
     async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
         """Return the attributes, with addresses in the formats that templates use."""
-        server = await self.seen(task)
+        server = await self.show(task)
         interfaces_by_mac = {
             interface["mac_addr"]: interface for interface in await attached_interfaces(task)
         }
@@ -467,9 +477,9 @@ async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
     )
     if networks or is_newer:
         body["networks"] = networks or "auto"
-    final_request, version = {**request, "server": body}, NEWER if is_newer else ""
+    final_request, version = {**request, "server": body}, EXTENDED_MICROVERSION if is_newer else ""
     return str(
-        (await task.ask("POST", Server.path, final_request, version=version))["server"]["id"]
+        (await task.request("POST", Server.path, final_request, version=version))["server"]["id"]
     )
 
 

@@ -11,10 +11,10 @@ from stackd.resources.base import (
     ResourceContext,
 )
 from stackd.resources.nova_api import BASE, RULED
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.rest_resource import RestResource
 
 
-class ServerGroup(ApiKind):
+class ServerGroup(RestResource):
     """OS::Nova::ServerGroup."""
 
     path, singular = f"{BASE}/os-server-groups", "server_group"
@@ -27,7 +27,7 @@ class ServerGroup(ApiKind):
             change=REPLACE,
         ),
         "rules": Property(
-            "map", parts={"max_server_per_host": Property("integer", least=1)}, change=REPLACE
+            "map", parts={"max_server_per_host": Property("integer", minimum=1)}, change=REPLACE
         ),
     }
 
@@ -41,5 +41,5 @@ class ServerGroup(ApiKind):
             "policy": properties["policies"][0],
         }
         body |= {"rules": properties["rules"]} if properties["rules"] else {}
-        response = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
+        response = await task.request("POST", self.path, {self.singular: body}, version=RULED)
         return str(response[self.singular]["id"])

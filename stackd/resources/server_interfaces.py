@@ -40,7 +40,7 @@ async def _port(task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, An
     port = spec.port or await _create_port(task, spec, entry)
     if entry.get("floating_ip"):
         path, body = f"{NETWORKS}/floatingips/{entry['floating_ip']}", {"port_id": port}
-        await task.ask("PUT", path, {"floatingip": body})
+        await task.request("PUT", path, {"floatingip": body})
     return port
 
 
@@ -53,7 +53,7 @@ async def _create_port(task: ResourceContext, spec: NetworkSpec, entry: Mapping[
         port["fixed_ips"] = [address]
     if groups := task.properties["security_groups"]:
         port["security_groups"] = [await group(task, group_name) for group_name in groups]
-    port_id = str((await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
+    port_id = str((await task.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
     task.data["ports"] = [*task.data.get("ports", []), port_id]
     return port_id
 
@@ -61,7 +61,7 @@ async def _create_port(task: ResourceContext, spec: NetworkSpec, entry: Mapping[
 async def attached_interfaces(task: ResourceContext) -> list[Row]:
     """Return the server's current interface attachments."""
     path = f"{BASE}/servers/{task.id}/os-interface"
-    attachments: list[Row] = (await task.ask("GET", path))["interfaceAttachments"]
+    attachments: list[Row] = (await task.request("GET", path))["interfaceAttachments"]
     return attachments
 
 
@@ -70,7 +70,7 @@ async def plan_interfaces(task: ResourceContext, networks: Sequence[Mapping[str,
     unmatched, planned = await attached_interfaces(task), []
     places = [await resolve_network_spec(task, entry) for entry in networks]
     for spec in places:
-        fitting = next((interface for interface in unmatched if spec.holds(interface)), None)
+        fitting = next((interface for interface in unmatched if spec.matches(interface)), None)
         if fitting is not None:
             unmatched.remove(fitting)
         planned.append(None if fitting is None else fitting["port_id"])
@@ -92,11 +92,11 @@ async def sync_interfaces(task: ResourceContext) -> bool:
     path = f"{BASE}/servers/{task.id}/os-interface"
     with contextlib.suppress(Conflict):  # The server is busy.
         if leaving := [port_id for port_id in attached_ports if port_id not in planned_ports]:
-            await task.ask("DELETE", f"{path}/{leaving[0]}")
+            await task.request("DELETE", f"{path}/{leaving[0]}")
             return False
         if missing := [port_id for port_id in planned_ports if port_id not in attached_ports]:
             body = {"interfaceAttachment": {"port_id": missing[0]}}
-            await task.ask("POST", path, body)
+            await task.request("POST", path, body)
             return False
         await delete_implicit_ports(task, planned_ports)
         return True
@@ -108,4 +108,4 @@ async def delete_implicit_ports(task: ResourceContext, keep: Sequence[str] = ())
     for port_id in task.data.get("ports", ()):
         if port_id not in keep:
             with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{NETWORKS}/ports/{port_id}")
+                await task.request("DELETE", f"{NETWORKS}/ports/{port_id}")

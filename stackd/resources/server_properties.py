@@ -10,38 +10,38 @@ from typing import Any, NamedTuple
 from core.errors import Refused
 from core.sql.rows import Row
 from stackd.resources.base import (
-    NEEDED_TEXT,
+    REQUIRED_STRING,
     Property,
     ResourceContext,
-    texts,
+    optional_strings,
 )
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import OF_PORT
+from stackd.resources.network import PORT_PROPERTIES
 from stackd.template.resolver import UNKNOWN
 
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
 REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
-KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
+REBUILD_PRESERVE_EPHEMERAL = "REBUILD_PRESERVE_EPHEMERAL"
 # All map to Ringstack's own transport.
 TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
 
 
 INTERFACE = {
-    **texts("fixed_ip", "floating_ip", "tag"),
+    **optional_strings("fixed_ip", "floating_ip", "tag"),
     **{name: Property(refers=name) for name in ("port", "network", "subnet")},
     "uuid": Property(refers="network", alias_of="network"),
     "allocate_network": Property(allowed=("none", "auto")),
-    "port_extra_properties": Property("map", parts=OF_PORT),
+    "port_extra_properties": Property("map", parts=PORT_PROPERTIES),
 }
 OLD_DISK = {
-    "device_name": NEEDED_TEXT,
-    **texts("volume_id", "snapshot_id"),
+    "device_name": REQUIRED_STRING,
+    **optional_strings("volume_id", "snapshot_id"),
     "volume_size": Property("integer"),
     "delete_on_termination": Property("boolean"),
 }
 DISK = {
     **OLD_DISK,
-    **texts("device_name", "device_type", "disk_bus"),
+    **optional_strings("device_name", "device_type", "disk_bus"),
     **{name: Property(refers=name) for name in ("image", "volume_type")},
     "image_id": Property(refers="image", alias_of="image"),
     **dict.fromkeys(("boot_index", "swap_size", "ephemeral_size"), Property("integer")),
@@ -57,7 +57,7 @@ class NetworkSpec(NamedTuple):
     subnet: str = ""
     address: str = ""
 
-    def holds(self, interface: Row) -> bool:
+    def matches(self, interface: Row) -> bool:
         """Return True if `interface` matches this specification. Pure."""
         if self.port:
             return bool(interface["port_id"] == self.port)
@@ -92,7 +92,7 @@ async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) 
     if name:
         network = await task.find(f"{NETWORKS}/networks", "networks", name)
     else:
-        response = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
+        response = await task.request("GET", f"{NETWORKS}/subnets/{subnet}")
         network = str(response["subnet"]["network_id"])
     return NetworkSpec("", network, subnet or "", str(entry.get("fixed_ip") or ""))
 
@@ -136,7 +136,7 @@ def is_fixed(*networks: Any) -> bool:
     return any(entry.get("allocate_network") == "auto" or entry.get("tag") for entry in entries)
 
 
-def as_texts(mapping: Mapping[str, Any] | None) -> dict[str, str]:
+def as_strings(mapping: Mapping[str, Any] | None) -> dict[str, str]:
     """Return a copy of `mapping` with non-string values encoded as JSON."""
     return {
         str(name): value if isinstance(value, str) else json.dumps(value)

@@ -9,7 +9,8 @@ from __future__ import annotations
 from stackd.fault import TemplateFault
 
 UNAVAILABLE, ERROR_CODE = "ResourceTypeUnavailable", "99001"
-_NEEDING = {  # Keyed by the service, or service extension, whose presence Heat checks first.
+# Keyed by the service, or service extension, whose presence Heat checks first.
+_TYPES_BY_SERVICE = {
     "Barbican": "CertificateContainer GenericContainer Order RSAContainer Secret",
     "Blazar": "Host Lease",
     "Designate": "RecordSet Zone",
@@ -59,7 +60,7 @@ _OTHERS = {
 }
 SERVICES = {
     f"OS::{service}::{noun}": service.lower()
-    for service, nouns in _NEEDING.items()
+    for service, nouns in _TYPES_BY_SERVICE.items()
     for noun in nouns.split()
 }
 OTHERS = frozenset(f"{first}::{noun}" for first, nouns in _OTHERS.items() for noun in nouns.split())

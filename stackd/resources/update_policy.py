@@ -20,12 +20,12 @@ BATCHES = Property(
     "map",
     change=IN_PLACE,
     parts={
-        "max_batch_size": Property("integer", least=1),
-        "min_in_service": Property("integer", least=0),
-        "pause_time": Property("number", least=0, description="seconds"),
+        "max_batch_size": Property("integer", minimum=1),
+        "min_in_service": Property("integer", minimum=0),
+        "pause_time": Property("number", minimum=0, description="seconds"),
     },
 )
-AMAZONS = {
+CFN_NAMES = {
     "MaxBatchSize": "max_batch_size",
     "MinInstancesInService": "min_in_service",
     "PauseTime": "pause_time",
@@ -47,7 +47,8 @@ def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
             if settings is not UNKNOWN:
                 aws_settings = section(settings, f"{location}.{name}")
                 settings = {
-                    AMAZONS.get(part, part): _seconds(value) for part, value in aws_settings.items()
+                    CFN_NAMES.get(part, part): _seconds(value)
+                    for part, value in aws_settings.items()
                 }
         elif name not in {ROLLING, BATCH}:
             raise TemplateFault(f"{name} is not supported", location, kind="NotSupported")

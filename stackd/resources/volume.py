@@ -16,20 +16,20 @@ from stackd.resources.base import (
     UNSUPPORTED,
     Property,
     ResourceContext,
-    not_built,
+    not_implemented,
 )
 from stackd.resources.identity import PROJECTS
-from stackd.resources.rest_resource import ApiKind, service_attributes
+from stackd.resources.rest_resource import RestResource, service_attributes
 
 BASE = "/volume/v3"
-GROWS_IN_USE = "volume 3.42"
+ONLINE_EXTEND_VERSION = "volume 3.42"
 # Earlier microversions cannot attach a volume that is already attached.
-SHARES = "compute 2.60"
+MULTIATTACH_VERSION = "compute 2.60"
 BACKUPS, IMAGES = f"{BASE}/backups", "/image/v2/images"
 SERVERS = "/compute/v2.1/servers"
 
 
-class Volume(ApiKind):
+class Volume(RestResource):
     """OS::Cinder::Volume."""
 
     path, singular = f"{BASE}/volumes", "volume"
@@ -37,7 +37,14 @@ class Volume(ApiKind):
     version = "volume 3.47"
     busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
     failed = frozenset({"error", "error_extending", "error_restoring"})
-    held = busy | {"attaching", "detaching", "reserved", "uploading", "backing-up", "retyping"}
+    undeletable = busy | {
+        "attaching",
+        "detaching",
+        "reserved",
+        "uploading",
+        "backing-up",
+        "retyping",
+    }
     names: ClassVar = {"image": "imageRef"}
     attributes: ClassVar = service_attributes(
         "attachments",
@@ -60,7 +67,7 @@ class Volume(ApiKind):
     properties: ClassVar = {
         "name": Property(change=IN_PLACE),
         "description": Property(change=IN_PLACE),
-        "size": Property("integer", change=IN_PLACE, least=1),
+        "size": Property("integer", change=IN_PLACE, minimum=1),
         "image": Property(change=REPLACE, refers="image"),
         "imageRef": Property(change=REPLACE, refers="image", alias_of="image"),
         "snapshot_id": Property(change=REPLACE),
@@ -71,10 +78,10 @@ class Volume(ApiKind):
         "metadata": Property("map", default={}, change=IN_PLACE),
         "multiattach": Property("boolean", change=REPLACE),
         "read_only": Property("boolean", change=IN_PLACE),
-        **not_built("scheduler_hints"),
+        **not_implemented("scheduler_hints"),
     }
-    left_out: ClassVar = frozenset({"read_only"})
-    told_as: ClassVar = {
+    omitted_properties: ClassVar = frozenset({"read_only"})
+    attribute_fields: ClassVar = {
         "attachments_list": "attachments",
         "display_description": "description",
         "display_name": "name",
@@ -112,13 +119,15 @@ class Volume(ApiKind):
         Raises:
             Conflict: The volume is busy, or its servers or snapshots are still being deleted.
         """
-        volume = await self.seen(task)
+        volume = await self.show(task)
         if volume["status"] == "deleting":
             return
         for attachment in volume["attachments"]:
             if await _is_server_deleting(task, attachment["server_id"]):
                 raise Conflict("Busy", f"server {attachment['server_id']} is still being deleted")
-        snapshots = (await task.ask("GET", f"{BASE}/snapshots?volume_id={task.id}"))["snapshots"]
+        snapshots = (await task.request("GET", f"{BASE}/snapshots?volume_id={task.id}"))[
+            "snapshots"
+        ]
         if snapshots and all(snapshot["status"] == "deleting" for snapshot in snapshots):
             raise Conflict("Busy", "its snapshots are still being deleted")
         await super().remove(task)
@@ -128,20 +137,20 @@ class Volume(ApiKind):
         if not await super().check_create_complete(task):
             return False
         if task.row["action"] == CREATE and task.properties["read_only"] is not None:
-            await self._protect(task)
+            await self._set_read_only(task)
         return True
 
-    async def _protect(self, task: ResourceContext) -> None:
+    async def _set_read_only(self, task: ResourceContext) -> None:
         body = {"os-update_readonly_flag": {"readonly": bool(task.properties["read_only"])}}
-        await task.ask("POST", f"{self.path}/{task.id}/action", body)
+        await task.request("POST", f"{self.path}/{task.id}/action", body)
 
     async def _retype(self, task: ResourceContext, name: str) -> None:
         """Retype the volume without migrating data, unless `name` is its current type."""
         kind = await task.find(f"{BASE}/types", "volume_types", name)
-        type_name = (await task.ask("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
-        if type_name != (await self.seen(task))["volume_type"]:
+        type_name = (await task.request("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
+        if type_name != (await self.show(task))["volume_type"]:
             body = {"os-retype": {"new_type": type_name, "migration_policy": "never"}}
-            await task.ask("POST", f"{self.path}/{task.id}/action", body)
+            await task.request("POST", f"{self.path}/{task.id}/action", body)
 
     async def act(self, task: ResourceContext, action: str) -> None:
         """Start an action.
@@ -154,11 +163,11 @@ class Volume(ApiKind):
         if action != SNAPSHOT:
             await super().act(task, action)
             return
-        volume = await self.seen(task)
+        volume = await self.show(task)
         if volume["status"] == "backing-up":
             raise Unavailable("Busy", "the volume is in status backing-up")
         body = {"volume_id": task.id, "name": task.generated_name(), "force": True}
-        backup_id = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
+        backup_id = (await task.request("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
         snapshot["instead_of"] = {name: task.properties[name] for name in sources}
@@ -172,7 +181,7 @@ class Volume(ApiKind):
         if action != SNAPSHOT:
             return await super().check_action_complete(task, action)
         path = f"{BACKUPS}/{task.data['snapshot']['id']}"
-        backup = (await task.ask("GET", path))["backup"]
+        backup = (await task.request("GET", path))["backup"]
         if backup["status"] == "error":
             raise Refused("Failed", str(backup.get("fail_reason") or "its backup has failed"))
         return bool(backup["status"] == "available")
@@ -181,18 +190,20 @@ class Volume(ApiKind):
         """Update the volume. Size, type and the read-only flag each use a separate API action."""
         if changed.get("size"):
             body = {"os-extend": {"new_size": changed["size"]}}
-            await task.ask("POST", f"{self.path}/{task.id}/action", body, version=GROWS_IN_USE)
+            await task.request(
+                "POST", f"{self.path}/{task.id}/action", body, version=ONLINE_EXTEND_VERSION
+            )
         if "volume_type" in changed:
             await self._retype(task, changed["volume_type"] or "__DEFAULT__")
         if "read_only" in changed:
-            await self._protect(task)
+            await self._set_read_only(task)
         action_properties = {"size", "volume_type", "read_only"}
         await super().update(
             task, {name: value for name, value in changed.items() if name not in action_properties}
         )
 
 
-class VolumeAttachment(ApiKind):
+class VolumeAttachment(RestResource):
     """OS::Cinder::VolumeAttachment."""
 
     path, singular = f"{BASE}/volumes", "volume"
@@ -213,14 +224,14 @@ class VolumeAttachment(ApiKind):
             body["device"] = task.properties["mountpoint"]
         # Raises Unavailable while another server is attaching or detaching.
         await is_shared(task, body["volumeId"])
-        response = await task.ask(
-            "POST", self._path(task), {"volumeAttachment": body}, version=SHARES
+        response = await task.request(
+            "POST", self._path(task), {"volumeAttachment": body}, version=MULTIATTACH_VERSION
         )
         return str(response["volumeAttachment"]["id"])
 
     async def check_create_complete(self, task: ResourceContext) -> bool:
         """Return True if the volume is in use by this server."""
-        response = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        response = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
         servers = {attachment["server_id"] for attachment in response["volume"]["attachments"]}
         return (
             response["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
@@ -231,7 +242,7 @@ class VolumeAttachment(ApiKind):
 
         A volume is attached to one server at a time.
         """
-        response = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        response = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
         if response["volume"]["status"] == "in-use":
             with contextlib.suppress(Conflict):  # The server is busy.
                 await self.remove(task)
@@ -251,23 +262,23 @@ class VolumeAttachment(ApiKind):
                 raise NotFound(
                     "NotFound", "the volume has been attached again by the replacement resource"
                 )
-        volume = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        volume = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
         if volume["volume"]["status"] == "detaching":
             raise Conflict("Busy", "the volume is still being detached")
         path = f"{self._path(task)}/{task.properties['volume_id']}"
-        await task.ask("DELETE", path, version=SHARES)
+        await task.request("DELETE", path, version=MULTIATTACH_VERSION)
 
     async def is_deleted(self, task: ResourceContext) -> bool:
         """Return True if the server no longer has the attachment."""
         try:
-            await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+            await task.request("GET", f"{self._path(task)}/{task.properties['volume_id']}")
         except NotFound:
             return True
         return False
 
     async def check(self, task: ResourceContext) -> None:
         """Raise NotFound if the server lacks the attachment."""
-        await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+        await task.request("GET", f"{self._path(task)}/{task.properties['volume_id']}")
 
     async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the attachment is missing."""
@@ -280,12 +291,12 @@ class VolumeAttachment(ApiKind):
         return {}
 
 
-class VolumeType(ApiKind):
+class VolumeType(RestResource):
     """OS::Cinder::VolumeType."""
 
-    path, singular, for_admins = f"{BASE}/types", "volume_type", True
+    path, singular, admin_only = f"{BASE}/types", "volume_type", True
     names: ClassVar = {"metadata": "extra_specs", "is_public": "os-volume-type-access:is_public"}
-    left_out: ClassVar = frozenset({"projects"})
+    omitted_properties: ClassVar = frozenset({"projects"})
     properties: ClassVar = {
         "name": Property(required=True, change=IN_PLACE),
         "description": Property(change=IN_PLACE),
@@ -319,7 +330,7 @@ class VolumeType(ApiKind):
         for verb, project_ids in (("add", now - before), ("remove", before - now)):
             for project in sorted(project_ids):
                 body = {f"{verb}ProjectAccess": {"project": project}}
-                await self.ask(task, "POST", f"{self.path}/{type_id}/action", body)
+                await self.request(task, "POST", f"{self.path}/{type_id}/action", body)
         task.data["projects"] = sorted(now)
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
@@ -331,17 +342,17 @@ class VolumeType(ApiKind):
         if "is_public" in changed:
             fields["is_public"] = changed["is_public"]
         if fields:
-            await self.ask(task, "PUT", f"{self.path}/{task.id}", {self.singular: fields})
+            await self.request(task, "PUT", f"{self.path}/{task.id}", {self.singular: fields})
         if "metadata" in changed:
             path = f"{self.path}/{task.id}/extra_specs"
-            await self.specify(task, path, changed["metadata"] or {})
+            await self.set_extra_specs(task, path, changed["metadata"] or {})
         await self._sync_project_access(task, task.id)
 
 
-class EncryptedVolumeType(ApiKind):
+class EncryptedVolumeType(RestResource):
     """OS::Cinder::EncryptedVolumeType: the encryption settings of a volume type."""
 
-    path, singular, for_admins = f"{BASE}/types", "encryption", True
+    path, singular, admin_only = f"{BASE}/types", "encryption", True
     properties: ClassVar = {
         "volume_type": Property(required=True, change=REPLACE, refers="volume_type"),
         "provider": Property(required=True, change=IN_PLACE),
@@ -351,19 +362,19 @@ class EncryptedVolumeType(ApiKind):
         "cipher": Property(change=IN_PLACE),
         "key_size": Property("integer", change=IN_PLACE),
     }
-    left_out: ClassVar = frozenset({"volume_type"})
+    omitted_properties: ClassVar = frozenset({"volume_type"})
 
     async def create(self, task: ResourceContext) -> str:
         """Create the encryption settings and return the volume type ID as their ID."""
         name = task.properties["volume_type"]
         type_id = await task.find(self.path, "volume_types", name, as_admin=True)
         body = {"encryption": await self.body(task, task.properties)}
-        await self.ask(task, "POST", f"{self.path}/{type_id}/encryption", body)
+        await self.request(task, "POST", f"{self.path}/{type_id}/encryption", body)
         return type_id
 
-    async def seen(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, task: ResourceContext) -> dict[str, Any]:
         """Return the encryption settings, or raise NotFound if the type has none."""
-        encryption: dict[str, Any] = await self.ask(
+        encryption: dict[str, Any] = await self.request(
             task, "GET", f"{self.path}/{task.id}/encryption"
         )
         if not encryption:
@@ -371,23 +382,23 @@ class EncryptedVolumeType(ApiKind):
         return encryption
 
     async def _encryption_path(self, task: ResourceContext) -> str:
-        return f"{self.path}/{task.id}/encryption/{(await self.seen(task))['encryption_id']}"
+        return f"{self.path}/{task.id}/encryption/{(await self.show(task))['encryption_id']}"
 
     async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the encryption settings, which requires that no volume uses the type."""
         body = {"encryption": await self.body(task, changed)}
-        await self.ask(task, "PUT", await self._encryption_path(task), body)
+        await self.request(task, "PUT", await self._encryption_path(task), body)
 
     async def remove(self, task: ResourceContext) -> None:
         """Delete the encryption settings, so that new volumes are not encrypted."""
-        await self.ask(task, "DELETE", await self._encryption_path(task))
+        await self.request(task, "DELETE", await self._encryption_path(task))
 
 
 async def _is_server_deleting(task: ResourceContext, server_id: str | None) -> bool:
     if not server_id:
         return False
     try:
-        server = (await task.ask("GET", f"{SERVERS}/{server_id}"))["server"]
+        server = (await task.request("GET", f"{SERVERS}/{server_id}"))["server"]
     except NotFound:  # Attached by another project or by hand: Cinder decides.
         return False
     return bool(server["OS-EXT-STS:task_state"] == "deleting")
@@ -400,7 +411,7 @@ async def is_shared(task: ResourceContext, volume_id: str) -> bool:
         Unavailable: Another attach or detach is in progress. Servers must attach a multiattach
             volume one at a time.
     """
-    volume = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    volume = (await task.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
     if volume["multiattach"] and volume["status"] in {"reserved", "attaching", "detaching"}:
         raise Unavailable("Busy", f"volume {volume_id} is in status {volume['status']}")
     return bool(volume["multiattach"])

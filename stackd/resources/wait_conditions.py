@@ -20,7 +20,7 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 
-AT = "http://169.254.169.254/signal"
+SIGNAL_URL = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # Lets log redaction recognise the secret (core/observability/redaction.py).
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
@@ -43,7 +43,7 @@ def secret(task: ResourceContext) -> str:
 
 def url(task: ResourceContext) -> str:
     """Return the signal URL of a resource that has a secret."""
-    return f"{AT}/{task.row['id']}/{task.data['secret']}"
+    return f"{SIGNAL_URL}/{task.row['id']}/{task.data['secret']}"
 
 
 class Handle(ResourceType):
@@ -51,7 +51,10 @@ class Handle(ResourceType):
 
     properties: ClassVar = {
         "signal_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",), change=REPLACE
+            default=TRANSPORTS[0],
+            allowed=TRANSPORTS,
+            unsupported_values=("ZAQAR_SIGNAL",),
+            change=REPLACE,
         )
     }
     attributes: ClassVar = {
@@ -214,7 +217,7 @@ class CfnCondition(Condition):
     }
 
 
-def knows(row: Row, secret: str) -> bool:
+def secret_matches(row: Row, secret: str) -> bool:
     """Return True if `secret` matches the handle's secret. Pure."""
     expected = str(row["data"].get("secret") or "")
     return bool(expected) and hmac.compare_digest(expected.encode(), secret.encode())

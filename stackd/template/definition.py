@@ -22,11 +22,18 @@ from stackd.fault import (
     TemplateFault,
 )
 from stackd.template import parameters
-from stackd.template.environment import Environment, is_template, merged
+from stackd.template.environment import Environment, is_template, merge_environments
 from stackd.template.functions import attributes_in
-from stackd.template.hot import Definition, loaded, measure, nearest, policy_of, section
-from stackd.template.languages import dialect_of, facts_in, parsed
-from stackd.template.resolver import NOTHING, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
+from stackd.template.hot import (
+    Definition,
+    check_limits,
+    did_you_mean,
+    load_document,
+    policy_of,
+    section,
+)
+from stackd.template.languages import parse_template, pseudo_parameters_in, template_version
+from stackd.template.resolver import OMITTED, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.template.structure import structure_of
 
 EXPORT_CHARS_MAX = 255
@@ -40,11 +47,11 @@ REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
 LATER = "OS::later"
 CONSOLES = "console_urls"  # Server attribute. See `stackd.api.consoles`.
 QUOTED_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
-OF_PARTS = {  # Parameter types whose values a template can pass on in parts.
+COMPOSITE_TYPES = {  # Parameter types whose values a template can pass on in parts.
     "json": "json",
     **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
 }
-Facts = Mapping[str, Any]  # A stack's pseudo parameters, by name.
+PseudoParameters = Mapping[str, Any]  # A stack's pseudo parameters, by name.
 
 
 class ResourceData(msgspec.Struct, frozen=True):
@@ -91,7 +98,9 @@ def check_request(body: Mapping[str, Any]) -> None:
             raise TemplateFault("expected a list of strings", field)
 
 
-def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> StackDefinition:
+def build_definition(
+    body: Mapping[str, Any], former: StackDefinition | None = None
+) -> StackDefinition:
     """Build a stack definition from a request body.
 
     With `former`, anything that the request omits keeps its previous value.
@@ -107,14 +116,16 @@ def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> 
     if not new_template and former is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
     if isinstance(new_template, str):
-        new_template = loaded(new_template)
+        new_template = load_document(new_template)
     elif new_template:
-        measure(new_template, "template")
+        check_limits(new_template, "template")
     template = new_template or (former and former.template)
     files = {**(former.files if former else {}), **files}
     names = body.get("environment_files") or ()
     types = functools.cache(lambda: _types(template or {}, files, names))
-    environment = merged(body.get("environment"), names, files, lambda name: types().get(name))
+    environment = merge_environments(
+        body.get("environment"), names, files, lambda name: types().get(name)
+    )
     # Drop environment files, which may contain secrets.
     files = {name: text for name, text in files.items() if name not in names}
     values = {**environment.parameters, **(body.get("parameters") or {})}
@@ -124,7 +135,7 @@ def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> 
         if (
             new_template
         ):  # As in Heat, stored values of parameters that the template dropped are unset.
-            cleared |= previous.parameters.keys() - parsed(new_template).parameters.keys()
+            cleared |= previous.parameters.keys() - parse_template(new_template).parameters.keys()
         values = {
             name: value for name, value in previous.parameters.items() if name not in cleared
         } | values
@@ -161,10 +172,10 @@ def _types(
             with contextlib.suppress(
                 TemplateFault
             ):  # The file is meant for a guest, or the error is reported where it is used.
-                schemas |= parsed(loaded(text)).parameters
+                schemas |= parse_template(load_document(text)).parameters
     return {
         name: str(schema.get("type"))
-        for name, schema in (schemas | parsed(template).parameters).items()
+        for name, schema in (schemas | parse_template(template).parameters).items()
     }
 
 
@@ -183,10 +194,10 @@ def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
     for name, schema in hidden_in(definition.template).items():
         value = values.get(name, schema.get("default", schema.get("Default", "")))
         secrets.add(str(value))
-        if kind := OF_PARTS.get(str(schema.get("type", schema.get("Type")))):
+        if kind := COMPOSITE_TYPES.get(str(schema.get("type", schema.get("Type")))):
             # The error is reported where the value is used.
             with contextlib.suppress(TemplateFault):
-                secrets.update(_texts(parameters.converted({"type": kind}, value, name)))
+                secrets.update(_texts(parameters.convert_value({"type": kind}, value, name)))
     return tuple(sorted(secret for secret in secrets if len(secret) >= QUOTED_CHARS // 2))
 
 
@@ -256,7 +267,7 @@ class ResolvedTemplate:
     def __init__(
         self,
         definition: StackDefinition,
-        facts: Facts,
+        facts: PseudoParameters,
         *,
         evaluate: Evaluate = _without_expressions,
         unknown: Collection[str] = (),
@@ -268,22 +279,22 @@ class ResolvedTemplate:
         self.environment, self.converges = definition.environment, definition.converge
         self._secrets = definition.secrets
         self.region, self.restoring = definition.region, definition.restoring
-        self.known: dict[str, ResourceData] = {}
+        self.resource_data: dict[str, ResourceData] = {}
         self._files, self._facade = definition.files, definition.facade
         values, defaults = (
             definition.environment.parameters,
             definition.environment.parameter_defaults,
         )
-        parameters.checked(self.template, defaults)
+        parameters.check_declarations(self.template, defaults)
         self.parameters = parameters.values(self.template, values, defaults, unknown)
-        self._facts = facts_in(self.version, facts, definition.region)
+        self._pseudo_parameters = pseudo_parameters_in(self.version, facts, definition.region)
         self._imports, self.imported_names = definition.imports, set[str]()
-        dialect = dialect_of(self.version)
+        dialect = template_version(self.version)
         # A single resolver, so that its limits apply to the whole template.
         self._resolver = Resolver(self, dialect)
         sources = msgspec.to_builtins((definition.files, environment_of(definition)), str_keys=True)
         self.sources = hashlib.sha256(msgspec.json.encode(sources, order="sorted")).hexdigest()
-        self._holding: dict[str, bool | None] = {}
+        self._condition_results: dict[str, bool | None] = {}
         # Errors of the outputs that resolved to None, by name.
         self.failures: dict[str, str] = {}
         self.resources = {
@@ -295,8 +306,8 @@ class ResolvedTemplate:
         self.resources = {
             name: self._with_policy(resource) for name, resource in self.resources.items()
         }
-        needs = self._structure.needs
-        self.needs = {name: needs[name] & self.resources.keys() for name in self.resources}
+        needs = self._structure.dependencies
+        self.dependencies = {name: needs[name] & self.resources.keys() for name in self.resources}
 
     def _with_policy(self, resource: Definition) -> Definition:
         """Resolve the deletion policy, which may be a function of parameters."""
@@ -310,7 +321,7 @@ class ResolvedTemplate:
         return msgspec.structs.replace(resource, deletion_policy=policy)
 
     @property
-    def told(self) -> set[str]:
+    def output_resources(self) -> set[str]:
         """Names of the resources that outputs refer to."""
         outputs = self.template.outputs.values()
         return {name for output in outputs for name in self._structure.resources_in(output.value)}
@@ -347,7 +358,7 @@ class ResolvedTemplate:
         """Record the references and attributes of complete, unreplaced resources."""
         for row in resources:
             if row["status"] == "COMPLETE" and not row["replaced"]:
-                self.known[row["name"]] = ResourceData(
+                self.resource_data[row["name"]] = ResourceData(
                     row["data"].get("reference", row["physical_id"]), row["attributes"]
                 )
 
@@ -359,7 +370,7 @@ class ResolvedTemplate:
     def reset_budget(self, evaluate: Evaluate) -> None:
         """Reset the budgets for generated characters and expression time."""
         self.evaluate = evaluate
-        self._resolver = Resolver(self, dialect_of(self.version))
+        self._resolver = Resolver(self, template_version(self.version))
 
     def value(self, raw: Any, path: str) -> Any:
         """Resolve all functions in `raw`.
@@ -389,18 +400,18 @@ class ResolvedTemplate:
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:
         """Return True if `raw` is a call of an intrinsic function."""
-        return len(raw) == 1 and next(iter(raw)) in dialect_of(self.version).functions
+        return len(raw) == 1 and next(iter(raw)) in template_version(self.version).functions
 
     def condition_is_true(self, raw: Any, place: str) -> bool:
         """Evaluate a condition."""
-        return self._resolver.holds(raw, place)
+        return self._resolver.evaluate_condition(raw, place)
 
     def has_parameter(self, name: str) -> bool:
         return name in self._structure.parameter_names
 
     def mapping(self, name: str) -> Any:
         if name not in self.template.mappings:
-            text = f'there is no mapping "{name[:80]}"{nearest(name, self.template.mappings)}'
+            text = f'there is no mapping "{name[:80]}"{did_you_mean(name, self.template.mappings)}'
             raise TemplateFault(text)
         return self.template.mappings[name]
 
@@ -411,10 +422,10 @@ class ResolvedTemplate:
         return self._imports[name]
 
     def parameter(self, name: str) -> Any:
-        if name in self._facts:
-            return self._facts[name]
+        if name in self._pseudo_parameters:
+            return self._pseudo_parameters[name]
         if name not in self.parameters:
-            text = f"The Parameter ({name}) was not provided.{nearest(name, self.parameters)}"
+            text = f"The Parameter ({name}) was not provided.{did_you_mean(name, self.parameters)}"
             raise TemplateFault(text, kind="UserParameterMissing")
         return self.parameters[name]
 
@@ -448,12 +459,12 @@ class ResolvedTemplate:
         self._check(name)
         if name not in self.resources:  # The resource's condition is false.
             return None
-        resource = self.known.get(name)
+        resource = self.resource_data.get(name)
         return UNKNOWN if resource is None else resource.reference
 
     def attribute(self, name: str, path: Sequence[Any]) -> Any:
         self._check(name)
-        resource = self.known.get(name)
+        resource = self.resource_data.get(name)
         if resource is None:
             return UNKNOWN if name in self.resources else None
         if path and isinstance(path[0], list | dict):
@@ -469,14 +480,14 @@ class ResolvedTemplate:
                 "contains the server"
             )
         if path and MEMBERS in resource.attributes:
-            return self._of_members(resource.attributes, *path)
+            return self._member_attribute(resource.attributes, *path)
         return (
             part_of(resource.attributes, path, self._resolver.count)
             if path
             else resource.attributes
         )
 
-    def _of_members(self, attributes: Mapping[str, Any], first: Any, *path: Any) -> Any:
+    def _member_attribute(self, attributes: Mapping[str, Any], first: Any, *path: Any) -> Any:
         """Resolve an attribute of a nested stack or of one of its members.
 
         For a group, also resolve one attribute across all members, as a list or a map by member
@@ -497,7 +508,7 @@ class ResolvedTemplate:
         if name not in self.template.resources:
             text = (
                 f'the specified reference "{name}" is '
-                f"incorrect{nearest(name, self.template.resources)}"
+                f"incorrect{did_you_mean(name, self.template.resources)}"
             )
             raise TemplateFault(text, kind="InvalidTemplateReference")
 
@@ -511,14 +522,14 @@ class ResolvedTemplate:
     def condition(self, name: str) -> bool:
         if name not in self.template.conditions:
             raise TemplateFault(
-                f'Invalid condition "{name}"{nearest(name, self.template.conditions)}'
+                f'Invalid condition "{name}"{did_you_mean(name, self.template.conditions)}'
             )
-        if name not in self._holding:
-            self._holding[name] = None
-            self._holding[name] = self.condition_is_true(
+        if name not in self._condition_results:
+            self._condition_results[name] = None
+            self._condition_results[name] = self.condition_is_true(
                 self.template.conditions[name], f"conditions.{name}"
             )
-        result = self._holding[name]
+        result = self._condition_results[name]
         if result is None:
             raise TemplateFault(f'the condition "{name}" refers to itself', "conditions")
         return result
@@ -556,10 +567,10 @@ class ResolvedTemplate:
 
         It is unavailable if its condition is false or it cannot be resolved (see `failures`).
         """
-        value = self.foreseen(name)
+        value = self.predict_output(name)
         return None if has_unknown(value) else value
 
-    def foreseen(self, name: str) -> Any:
+    def predict_output(self, name: str) -> Any:
         """Return an output's value, with UNKNOWN for parts that are not known yet."""
         output = self.template.outputs[name]
         if output.condition is not None and not self.condition_is_true(
@@ -571,4 +582,4 @@ class ResolvedTemplate:
         except TemplateFault as error:
             self.failures[name] = self.without_hidden(error.message)
             return None
-        return None if value is NOTHING else value
+        return None if value is OMITTED else value

@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.hot import loaded, nearest, section
-from stackd.template.parameters import converted
+from stackd.template.hot import did_you_mean, load_document, section
+from stackd.template.parameters import convert_value
 
 SECTIONS = frozenset(
     {"parameters", "parameter_defaults", "resource_registry", "event_sinks"}
@@ -24,12 +24,12 @@ REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resour
 STEPS_MAX = 10  # Maximum length of a chain of type mappings.
 HOOKS = ("pre-create", "pre-update", "pre-delete", "post-create", "post-update", "post-delete")
 # Per-resource settings and their allowed values.
-SAID = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}
+RESOURCE_SETTINGS = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}
 STRATEGIES = "parameter_merge_strategies"
 OVERWRITE, MERGE, DEEP = "overwrite", "merge", "deep_merge"
 TEMPLATES = (".yaml", ".yml", ".template", ".json")
 # Heat's built-in registry, which has the lowest priority.
-OLDER = {"OS::Quantum*": "OS::Neutron*"}
+BUILTIN_REGISTRY = {"OS::Quantum*": "OS::Neutron*"}
 
 
 class Environment(msgspec.Struct, frozen=True):
@@ -54,7 +54,7 @@ class Environment(msgspec.Struct, frozen=True):
             for pattern, entry in by_resource.items()
             if fnmatch.fnmatchcase(name, pattern)
         ]
-        registries += [self.resource_registry, OLDER]
+        registries += [self.resource_registry, BUILTIN_REGISTRY]
         chain = [kind]
         while (target := _mapped(registries, chain[-1])) is not None:
             if target in chain:
@@ -113,7 +113,7 @@ def _check_resources(by_resource: Mapping[str, Any]) -> None:
     for name, entry in by_resource.items():
         if not isinstance(entry, dict):
             continue
-        for key, allowed in SAID.items():
+        for key, allowed in RESOURCE_SETTINGS.items():
             for word in _listed(entry, key):
                 if word not in allowed:
                     text = f'"{word}" is not one of the allowed {key}: {", ".join(allowed)}'
@@ -167,23 +167,25 @@ class _Merger:
             if how == OVERWRITE or values.get(name) is None:
                 values[name] = value
             elif value is not None:
-                values[name] = self._both(name, values[name], value, is_deep=how == DEEP)
+                values[name] = self._combine(name, values[name], value, is_deep=how == DEEP)
 
     def is_merged(self, name: str) -> bool:
         """Return True if the parameter's strategy combines values."""
         return self._chosen.get(name, OVERWRITE) != OVERWRITE
 
-    def _both(self, name: str, old: Any, new: Any, *, is_deep: bool) -> Any:
+    def _combine(self, name: str, old: Any, new: Any, *, is_deep: bool) -> Any:
         kind = self._type_of(name)
         if kind is None:
             return new
         if kind == "boolean":
             text = f"Invalid merge strategy 'merge' for parameter '{name}'."
             raise TemplateFault(text, kind="InvalidMergeStrategyForParam")
-        old, new = (converted({"type": kind}, value, f"environment.{name}") for value in (old, new))
+        old, new = (
+            convert_value({"type": kind}, value, f"environment.{name}") for value in (old, new)
+        )
         if kind == "number":
             # Converting again rejects an infinite sum.
-            return converted({"type": kind}, str(old + new), f"environment.{name}")
+            return convert_value({"type": kind}, str(old + new), f"environment.{name}")
         if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
             return old | {key: value for key, value in new.items() if value is not None}
         return _joined(old, new)
@@ -207,7 +209,7 @@ def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
     return strategies
 
 
-def merged(
+def merge_environments(
     inline: Any,
     names: Sequence[str],
     files: Mapping[str, str],
@@ -227,10 +229,10 @@ def merged(
     ):  # A repeated file applies at its last position.
         if name not in files:
             raise TemplateFault(f'the environment "{name}" is not among the files')
-        environments.append(loaded(files[name], f'environment "{name}"', may_be_empty=True))
+        environments.append(load_document(files[name], f'environment "{name}"', may_be_empty=True))
     is_text = isinstance(inline, str)
     environments.append(
-        loaded(inline, "environment", may_be_empty=True) if is_text else inline or {}
+        load_document(inline, "environment", may_be_empty=True) if is_text else inline or {}
     )
     sections: dict[str, Any] = {}
     merger = _Merger(type_of)
@@ -238,7 +240,7 @@ def merged(
         strategies = _strategies(section(environment, "environment"))
         for name, value in environment.items():
             if name not in SECTIONS:
-                text = f'environment has wrong section "{name}"{nearest(name, SECTIONS)}'
+                text = f'environment has wrong section "{name}"{did_you_mean(name, SECTIONS)}'
                 raise TemplateFault(text, kind="InvalidEnvironment")
             if not value or name == STRATEGIES:
                 continue

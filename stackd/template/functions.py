@@ -14,15 +14,15 @@ from urllib.parse import quote, urlencode, uses_netloc
 
 from stackd.fault import TemplateFault
 from stackd.template.resolver import (
-    NOTHING,
+    OMITTED,
     UNKNOWN,
     Function,
     Resolver,
     arguments,
     as_text,
     has_unknown,
+    json_size,
     part_of,
-    weight,
 )
 from stackd.template.value_checks import (
     as_integer,
@@ -132,12 +132,12 @@ def _str_replace(strictness: int) -> Function:
         places = {name: text.count(name) for name in values if name}
         resolver.count(sum(places.values()) * len(values) * SPLIT_CHARS, location)
         resolver.count(sum(count * len(values[name]) for name, count in places.items()), location)
-        return replaced(text, values)
+        return replace_all(text, values)
 
     return replace
 
 
-def replaced(text: str, values: Mapping[str, str]) -> str:
+def replace_all(text: str, values: Mapping[str, str]) -> str:
     """Replace all keys of `values` in `text`, longest key first.
 
     Substituted values are never searched for further keys.
@@ -183,7 +183,7 @@ def repeat(resolver: Resolver, raw: Any, location: str) -> Any:
             resolver, template, dict(zip(map(str, for_each), values, strict=True)), location
         )
         results.append(resolver.bounded(resolver.value(expanded, location), location))
-    return [result for result in results if result is not NOTHING]
+    return [result for result in results if result is not OMITTED]
 
 
 def _substituted(
@@ -195,7 +195,7 @@ def _substituted(
         texts = {name: as_text(value, location) for name, value in values.items() if name}
         more = sum(template.count(name) * len(text) for name, text in texts.items())
         resolver.count(len(template) + more, location)
-        return replaced(template, texts)
+        return replace_all(template, texts)
     if isinstance(template, list):
         return [_substituted(resolver, item, values, location) for item in template]
     if isinstance(template, dict):
@@ -264,12 +264,12 @@ def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `if`: select a value by a condition."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
         raise TemplateFault("expected a condition, a value if true, and a value if false", location)
-    if resolver.holds(raw[0], location):
+    if resolver.evaluate_condition(raw[0], location):
         return resolver.value(raw[1], location)
-    return resolver.value(raw[2], location) if len(raw) == 3 else NOTHING
+    return resolver.value(raw[2], location) if len(raw) == 3 else OMITTED
 
 
-def without(resolver: Resolver, raw: Any, location: str) -> Any:
+def filter_list(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `filter`: return a list without the given values."""
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("expected the values to remove and a list", location)
@@ -358,7 +358,7 @@ def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     if not isinstance(text, str):
         raise TemplateFault('"expression" must be a string', location)
-    resolver.count(len(text) + weight(data), location)
+    resolver.count(len(text) + json_size(data), location)
     return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, location)
 
 
@@ -381,14 +381,14 @@ def _all_or_any(combine: Callable[[Iterator[bool]], bool]) -> Function:
     def evaluate_conditions(resolver: Resolver, raw: Any, location: str) -> Any:
         if not isinstance(raw, list) or len(raw) < 2:
             raise TemplateFault("expected at least two conditions", location)
-        return combine(resolver.holds(condition, location) for condition in raw)
+        return combine(resolver.evaluate_condition(condition, location) for condition in raw)
 
     return evaluate_conditions
 
 
 CONDITIONS: Mapping[str, Function] = {
     "equals": equals,
-    "not": lambda resolver, raw, location: not resolver.holds(raw, location),
+    "not": lambda resolver, raw, location: not resolver.evaluate_condition(raw, location),
     "and": _all_or_any(all),
     "or": _all_or_any(any),
 }
@@ -400,7 +400,7 @@ def conditions_of(version: str) -> dict[str, Function]:
     return {**CONDITIONS, **(later if version >= "2017-09-01" else {})}
 
 
-SINCE: Mapping[str, Mapping[str, Function]] = {
+FUNCTIONS_BY_VERSION: Mapping[str, Mapping[str, Function]] = {
     "2013-05-23": {
         "get_param": get_param,
         "get_resource": get_resource,
@@ -414,7 +414,7 @@ SINCE: Mapping[str, Mapping[str, Function]] = {
     "2015-10-15": {"str_split": str_split},
     "2016-04-08": {"map_merge": map_merge},
     "2016-10-14": {"yaql": yaql, "map_replace": map_replace, "if": choose},
-    "2017-02-24": {"filter": without, "str_replace_strict": _str_replace(1)},
+    "2017-02-24": {"filter": filter_list, "str_replace_strict": _str_replace(1)},
     "2017-09-01": {
         "make_url": make_url,
         "list_concat": _concat(unique=False),
@@ -429,7 +429,7 @@ def functions_of(version: str) -> dict[str, Function]:
     """Return the intrinsic functions of a template version."""
     return {
         name: function
-        for since, added in SINCE.items()
+        for since, added in FUNCTIONS_BY_VERSION.items()
         if since <= version
         for name, function in added.items()
     }

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.hot import Definition, nearest
+from stackd.template.hot import Definition, did_you_mean
 
 
-def needs_of(
+def explicit_dependencies(
     resources: Mapping[str, Definition], names_in: Callable[[Any], Iterator[str]]
 ) -> dict[str, set[str]]:
     """Return the explicit dependencies of each resource.
@@ -29,7 +29,7 @@ def needs_of(
         for other in sorted(reference for reference in referenced if reference not in resources):
             text = (
                 f'the specified reference "{other}" (in {name}) is '
-                f"incorrect{nearest(other, resources)}"
+                f"incorrect{did_you_mean(other, resources)}"
             )
             raise TemplateFault(text, f"resources.{name}", kind="InvalidTemplateReference")
         dependencies[name] = referenced | (set(resource.depends_on) & resources.keys())
@@ -44,9 +44,9 @@ def needs_of(
 
 
 # Types that have an address on a network.
-ON_NETWORKS = {"Port", "FloatingIP", "Router", "RouterGateway"}
-OUTWARD = {"RouterInterface", "RouterGateway", "Router"}  # Types that connect networks.
-ALONG = {
+ADDRESSED_TYPES = {"Port", "FloatingIP", "Router", "RouterGateway"}
+ROUTING_TYPES = {"RouterInterface", "RouterGateway", "Router"}  # Types that connect networks.
+ROUTE_DEPENDENT_TYPES = {
     "FloatingIP",
     "FloatingIPAssociation",
     "FloatingIPPortForward",
@@ -55,7 +55,7 @@ ALONG = {
 }  # Types that rely on those connections.
 
 
-def implied(
+def with_implicit_dependencies(
     resources: Mapping[str, Definition], kinds: Mapping[str, str], needs: Mapping[str, set[str]]
 ) -> dict[str, set[str]]:
     """Return `needs` plus the implicit dependencies that Heat adds.
@@ -77,15 +77,17 @@ def implied(
         if kinds[name] == "OS::Neutron::Subnet":
             for network in _networks(resource.properties):
                 subnets.setdefault(network, set()).add(name)
-    outward = {name for name in resources if kinds[name].removeprefix("OS::Neutron::") in OUTWARD}
+    outward = {
+        name for name in resources if kinds[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
+    }
     for name, resource in resources.items():
         service, _, noun = kinds[name].removeprefix("OS::").partition("::")
         implicit = set[str]()
-        if noun in ON_NETWORKS or kinds[name] == "OS::Nova::Server":
+        if noun in ADDRESSED_TYPES or kinds[name] == "OS::Nova::Server":
             implicit = implicit.union(
                 *(subnets.get(network, ()) for network in _networks(resource.properties))
             )
-        if noun in ALONG and service in {"Neutron", "Nova"}:
+        if noun in ROUTE_DEPENDENT_TYPES and service in {"Neutron", "Nova"}:
             implicit |= outward
         own_bit, more = bits[name], 0
         for other in implicit - dependencies[name] - {name}:

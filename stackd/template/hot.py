@@ -41,7 +41,7 @@ SECTIONS = frozenset(
     {VERSION, "description", "parameter_groups", "parameters", "resources", "outputs", "conditions"}
 )
 CONDITIONS_SINCE = "2016-10-14"
-PARTS = {
+RESOURCE_KEYS = {
     **dict.fromkeys(("type", "properties", "metadata", "depends_on", "update_policy")),
     **dict.fromkeys(("deletion_policy", "condition", "external_id", "description")),
 }
@@ -124,7 +124,9 @@ _Loader.yaml_implicit_resolvers = {
 
 
 @functools.lru_cache(4)  # Many resources may share one template.
-def loaded(text: str, label: str = "template", *, may_be_empty: bool = False) -> dict[str, Any]:
+def load_document(
+    text: str, label: str = "template", *, may_be_empty: bool = False
+) -> dict[str, Any]:
     """Parse YAML or JSON text into a dict.
 
     The result is cached, so callers must not modify it.
@@ -140,7 +142,7 @@ def loaded(text: str, label: str = "template", *, may_be_empty: bool = False) ->
     if sum(map(text.count, BEFORE_NODES)) > 2 * NODES_MAX:
         raise TemplateFault(f"the {label} is too large or too deep")
     try:
-        _measure_text(text, label)
+        _check_text_limits(text, label)
         loader = _Loader if VERSION in text else _TagLoader
         document = yaml.load(text, loader)  # noqa: S506 - both are safe ones
     except (yaml.YAMLError, ValueError, RecursionError) as error:
@@ -150,12 +152,12 @@ def loaded(text: str, label: str = "template", *, may_be_empty: bool = False) ->
         return {}
     if not isinstance(document, dict):
         raise TemplateFault(f"the {label} is not an object")
-    measure(document, label)
+    check_limits(document, label)
     return document
 
 
-def _measure_text(text: str, label: str) -> None:
-    """Apply the limits of `measure` to parser events, before building any value.
+def _check_text_limits(text: str, label: str) -> None:
+    """Apply the limits of `check_limits` to parser events, before building any value.
 
     The libyaml builder crashes the process on deep nesting, and `<<` copies aliased content.
     """
@@ -177,7 +179,7 @@ def _measure_text(text: str, label: str) -> None:
             raise TemplateFault(f"the {label} is too large or too deep")
 
 
-def measure(value: Any, label: str) -> None:
+def check_limits(value: Any, label: str) -> None:
     """Raise TemplateFault if `value` is too large or deep, or is not finite."""
     waiting, count, chars = [(value, 0)], 0, 0
     while waiting:
@@ -196,10 +198,10 @@ def measure(value: Any, label: str) -> None:
             waiting += [(item, depth + 1) for item in node]
 
 
-GUESS = " (did you mean "
+SUGGESTION_PREFIX = " (did you mean "
 
 
-def nearest(name: str, known_names: Collection[str]) -> str:
+def did_you_mean(name: str, known_names: Collection[str]) -> str:
     """Return a "did you mean" suffix for an error message, or an empty string.
 
     Long names are skipped, because comparing them takes quadratic time.
@@ -210,7 +212,7 @@ def nearest(name: str, known_names: Collection[str]) -> str:
         :COMPARED_MAX
     ]
     matches = difflib.get_close_matches(name, candidates, 1)
-    return f"{GUESS}{matches[0]}?)" if matches else ""
+    return f"{SUGGESTION_PREFIX}{matches[0]}?)" if matches else ""
 
 
 def section(value: Any, path: str) -> dict[str, Any]:
@@ -226,7 +228,7 @@ def section(value: Any, path: str) -> dict[str, Any]:
     return value
 
 
-def parsed(raw: Mapping[str, Any]) -> Template:
+def parse_template(raw: Mapping[str, Any]) -> Template:
     """Validate a loaded HOT document and return its Template.
 
     Raises:
@@ -240,12 +242,12 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         supported = ", ".join((*VERSIONS, *ALIASES))
         text = (
             f'The template version is invalid: "{declared}" is not one of '
-            f"{supported}{nearest(declared, VERSIONS)}"
+            f"{supported}{did_you_mean(declared, VERSIONS)}"
         )
         raise TemplateFault(text, VERSION, kind="InvalidTemplateVersion")
     for name in raw:
         if name not in SECTIONS or (name == "conditions" and version < CONDITIONS_SINCE):
-            text = f"The template section is invalid: {name}{nearest(str(name), SECTIONS)}"
+            text = f"The template section is invalid: {name}{did_you_mean(str(name), SECTIONS)}"
             raise TemplateFault(text, kind="InvalidTemplateSection")
     conditions = section(raw.get("conditions"), "conditions")
     if len(section(raw.get("resources"), "resources")) > RESOURCES_MAX:
@@ -255,7 +257,7 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         name: _definition(name, resource, version)
         for name, resource in section(raw.get("resources"), "resources").items()
     }
-    check_needs(resources)
+    check_depends_on(resources)
     parameters = _parameters(section(raw.get("parameters"), "parameters"))
     return Template(
         version,
@@ -292,7 +294,7 @@ def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
             raise TemplateFault("each group needs a list of the names of its parameters", path)
         for name in names:
             if name not in parameters:
-                text = f'there is no parameter "{name}"{nearest(name, parameters)}'
+                text = f'there is no parameter "{name}"{did_you_mean(name, parameters)}'
                 raise TemplateFault(text, path)
             if name not in left:
                 raise TemplateFault(f'the parameter "{name}" may be in one group only', path)
@@ -308,8 +310,8 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     if not isinstance(raw.get("type"), str) or not raw["type"]:
         raise TemplateFault("type is missing", path)
     for part in raw:
-        if part not in PARTS or (part == "condition" and version < CONDITIONS_SINCE):
-            text = f'"{part}" is not a valid resource key{nearest(part, PARTS)}'
+        if part not in RESOURCE_KEYS or (part == "condition" and version < CONDITIONS_SINCE):
+            text = f'"{part}" is not a valid resource key{did_you_mean(part, RESOURCE_KEYS)}'
             raise TemplateFault(text, path, kind="InvalidTemplateSection")
     needs = raw.get("depends_on") or []
     needs = [needs] if isinstance(needs, str) else needs
@@ -352,12 +354,12 @@ def _output(name: str, value: Any, version: str) -> Output:
     return Output(name, raw["value"], str(raw.get("description") or ""), raw.get("condition"))
 
 
-def check_needs(resources: Mapping[str, Definition]) -> None:
+def check_depends_on(resources: Mapping[str, Definition]) -> None:
     """Raise TemplateFault if `depends_on` names a resource that is not defined."""
     for resource in resources.values():
         for need in resource.depends_on:
             if need not in resources:
-                text = f'there is no resource "{need}"{nearest(need, resources)}'
+                text = f'there is no resource "{need}"{did_you_mean(need, resources)}'
                 raise TemplateFault(
                     text, f"resources.{resource.name}.depends_on", kind="InvalidTemplateReference"
                 )

@@ -8,45 +8,47 @@ from typing import Any
 
 from stackd.cloudformation import functions as amazon_functions
 from stackd.cloudformation import template as amazon
-from stackd.cloudformation.names import facts_of
+from stackd.cloudformation.names import aws_pseudo_parameters
 from stackd.template import functions, hot
 from stackd.template.hot import VERSION, Template
 from stackd.template.resolver import Function, TemplateVersion
 
 # CloudFormation functions that early HOT versions had, each with the version that removed it.
-LENT = {
+CFN_FUNCTIONS_REMOVED_IN = {
     **dict.fromkeys(("Fn::Base64", "Fn::GetAZs", "Fn::Join", "Fn::MemberListToMap"), "2014-10-16"),
     **dict.fromkeys(("Fn::Replace", "Fn::ResourceFacade", "Fn::Split", "Ref"), "2014-10-16"),
     "Fn::Select": "2015-10-15",
 }
 
 
-def parsed(raw: Mapping[str, Any]) -> Template:
+def parse_template(raw: Mapping[str, Any]) -> Template:
     """Parse a loaded HOT or CloudFormation document, or raise TemplateFault."""
     if VERSION not in raw and amazon.is_amazon(raw):
-        return amazon.parsed(raw)
-    return hot.parsed(raw)
+        return amazon.parse_template(raw)
+    return hot.parse_template(raw)
 
 
 def functions_of(version: str) -> dict[str, Function]:
     """Return the functions of a HOT version, including CloudFormation ones."""
-    cfn_functions = {**amazon_functions.FUNCTIONS, "Fn::Select": amazon_functions.heats_select}
-    lent = {name: cfn_functions[name] for name, end in LENT.items() if version < end}
+    cfn_functions = {**amazon_functions.FUNCTIONS, "Fn::Select": amazon_functions.heat_select}
+    lent = {
+        name: cfn_functions[name] for name, end in CFN_FUNCTIONS_REMOVED_IN.items() if version < end
+    }
     return functions.functions_of(version) | lent
 
 
 @functools.cache
-def dialect_of(version: str) -> TemplateVersion:
+def template_version(version: str) -> TemplateVersion:
     """Return the TemplateVersion of a HOT or CloudFormation version string."""
     if version in amazon.VERSIONS.values():
-        return amazon_functions.DIALECT
+        return amazon_functions.TEMPLATE_VERSION
     available = functions_of(version)
-    removed = LENT.keys() - available.keys()
+    removed = CFN_FUNCTIONS_REMOVED_IN.keys() - available.keys()
     return TemplateVersion(
         available, functions.conditions_of(version), removed.__contains__, functions.names_in
     )
 
 
-def facts_in(version: str, facts: Mapping[str, Any], region: str) -> Mapping[str, Any]:
-    """Return the pseudo parameters (`stacks.facts_of`) under this format's names."""
-    return facts_of(facts, region) if version in amazon.VERSIONS.values() else facts
+def pseudo_parameters_in(version: str, facts: Mapping[str, Any], region: str) -> Mapping[str, Any]:
+    """Return the pseudo parameters (`stacks.pseudo_parameters`) under this format's names."""
+    return aws_pseudo_parameters(facts, region) if version in amazon.VERSIONS.values() else facts

@@ -18,7 +18,7 @@ ENCODED = re.compile(r"[A-Za-z0-9+/_-]{16,}(?:\s{1,2}[A-Za-z0-9+/_-]+)*={0,2}")
 DEPTH_MAX = 3  # A value encoded more often than this is too long to be useful.
 
 
-class Texts:
+class SecretMatcher:
     """Matcher that searches for user-chosen secrets one at a time.
 
     A single regular expression for all of them could take hours and block every other thread.
@@ -38,20 +38,22 @@ class Texts:
         return text
 
 
-def masked(value: Any, secret: re.Pattern[str] | Texts) -> Any:
+def masked(value: Any, secret: re.Pattern[str] | SecretMatcher) -> Any:
     """Return a JSON value with each secret replaced by HIDDEN.
 
     Base64 runs that contain a secret are replaced entirely.
     """
     if isinstance(value, str):
         text = secret.sub(HIDDEN, value)
-        return ENCODED.sub(lambda match: HIDDEN if _holds(match[0], secret) else match[0], text)
+        return ENCODED.sub(
+            lambda match: HIDDEN if _encodes_secret(match[0], secret) else match[0], text
+        )
     if isinstance(value, dict):
         return {masked(name, secret): masked(part, secret) for name, part in value.items()}
     return [masked(part, secret) for part in value] if isinstance(value, list | tuple) else value
 
 
-def _holds(text: str, secret: re.Pattern[str] | Texts, depth: int = 1) -> bool:
+def _encodes_secret(text: str, secret: re.Pattern[str] | SecretMatcher, depth: int = 1) -> bool:
     """Return True if base64 `text` contains a secret at any alignment."""
     compact = "".join(text.split()).rstrip("=").replace("+", "-").replace("/", "_")
     for begin in range(4):
@@ -63,7 +65,7 @@ def _holds(text: str, secret: re.Pattern[str] | Texts, depth: int = 1) -> bool:
         if secret.search(decoded):
             return True
         if depth < DEPTH_MAX and any(
-            _holds(match[0], secret, depth + 1) for match in ENCODED.finditer(decoded)
+            _encodes_secret(match[0], secret, depth + 1) for match in ENCODED.finditer(decoded)
         ):
             return True
     return False

@@ -11,12 +11,12 @@ import msgspec
 
 from stackd.cloudformation.template import AMAZON, VERSIONS
 from stackd.fault import TemplateFault
-from stackd.template.hot import Template, nearest, section
+from stackd.template.hot import Template, did_you_mean, section
 from stackd.template.pattern import matches_pattern
 from stackd.template.resolver import UNKNOWN
 
 TYPES = ("string", "number", "comma_delimited_list", "json", "boolean")
-PARTS = frozenset(
+PARAMETER_KEYS = frozenset(
     {"type", "default", "description", "label", "hidden", "constraints", "immutable", "tags"}
 )
 CONSTRAINTS = {  # Each constraint with the parameter types that allow it.
@@ -31,7 +31,7 @@ PSEUDO = ("OS::stack_name", "OS::stack_id", "OS::project_id")
 TRUE, FALSE = ("t", "true", "on", "y", "yes", "1"), ("f", "false", "off", "n", "no", "0")
 
 
-def checked(template: Template, defaults: Collection[str] = ()) -> None:
+def check_declarations(template: Template, defaults: Collection[str] = ()) -> None:
     """Raise TemplateFault if a parameter declaration is invalid."""
     for name, schema in template.parameters.items():
         path = f"parameters.{name}"
@@ -39,8 +39,8 @@ def checked(template: Template, defaults: Collection[str] = ()) -> None:
         if kind not in TYPES:
             raise TemplateFault(f'"{kind}" is not one of the types {", ".join(TYPES)}', path)
         for part in schema:
-            if part not in PARTS:
-                text = f'"{part}" is not a valid parameter key{nearest(part, PARTS)}'
+            if part not in PARAMETER_KEYS:
+                text = f'"{part}" is not a valid parameter key{did_you_mean(part, PARAMETER_KEYS)}'
                 raise TemplateFault(text, path, kind="InvalidSchemaError")
         for part in ("constraints", "tags"):
             if not isinstance(schema.get(part) or [], list):
@@ -49,21 +49,21 @@ def checked(template: Template, defaults: Collection[str] = ()) -> None:
             if not section(constraint, path).keys() - {"description"}:
                 raise TemplateFault("No constraint expressed", path, kind="InvalidSchemaError")
             for part, argument in constraint.items():
-                if reason := _against(template, kind, part, argument, path):
+                if reason := _constraint_error(template, kind, part, argument, path):
                     raise TemplateFault(reason, path, kind="InvalidSchemaError")
         # A default from the environment overrides the template's default.
         if name not in defaults and not is_missing(schema, schema.get("default")):
-            converted(schema, schema["default"], f"{path}.default")
+            convert_value(schema, schema["default"], f"{path}.default")
 
 
-def _against(template: Template, kind: str, part: str, argument: Any, path: str) -> str:
+def _constraint_error(template: Template, kind: str, part: str, argument: Any, path: str) -> str:
     """Return why a constraint declaration is invalid, or an empty string.
 
     Raises:
         TemplateFault: The argument is not a map or has a non-numeric bound.
     """
     if part not in CONSTRAINTS:
-        return f'"{part}" is not a valid constraint{nearest(part, CONSTRAINTS)}'
+        return f'"{part}" is not a valid constraint{did_you_mean(part, CONSTRAINTS)}'
     # CloudFormation allows this.
     is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
     if kind not in CONSTRAINTS[part] and not (is_of_items and template.version == VERSIONS[AMAZON]):
@@ -74,7 +74,9 @@ def _against(template: Template, kind: str, part: str, argument: Any, path: str)
         case "allowed_pattern" if not isinstance(argument, str):
             return "allowed_pattern must be a string"
         case "range" | "length":
-            bounds = [bound for bound in ends(section(argument, path), path) if bound is not None]
+            bounds = [
+                bound for bound in range_bounds(section(argument, path), path) if bound is not None
+            ]
             if not bounds or section(argument, path).keys() - {"min", "max"}:
                 return f"a {part} constraint must have min, max or both, and no other keys"
             if part == "length" and any(bound % 1 for bound in bounds):
@@ -119,7 +121,7 @@ def values(
     if others:
         text = (
             f"The Parameter ({others[0]}) was not defined in "
-            f"template.{nearest(others[0], template.parameters)}"
+            f"template.{did_you_mean(others[0], template.parameters)}"
         )
         raise TemplateFault(text, kind="UnknownUserParameter")
     result: dict[str, Any] = {}
@@ -132,7 +134,7 @@ def values(
             raise TemplateFault(
                 f"The Parameter ({name}) was not provided.", kind="UserParameterMissing"
             )
-        result[name] = converted(schema, value, f"Parameter '{name}' is invalid")
+        result[name] = convert_value(schema, value, f"Parameter '{name}' is invalid")
     return result
 
 
@@ -152,7 +154,7 @@ def check_immutable(
         raise TemplateFault(text, kind="ImmutableParameterModified")
 
 
-def converted(schema: Mapping[str, Any], value: Any, path: str) -> Any:
+def convert_value(schema: Mapping[str, Any], value: Any, path: str) -> Any:
     """Convert a value to its parameter's type and check all constraints.
 
     Raises:
@@ -200,7 +202,7 @@ def _typed(kind: str, value: Any, path: str) -> Any:
     return value
 
 
-def ends(span: Mapping[str, Any], path: str) -> list[Any]:
+def range_bounds(span: Mapping[str, Any], path: str) -> list[Any]:
     """Return `min` and `max` as numbers, with None for an omitted bound."""
     both = span.get("min"), span.get("max")
     return [bound if bound is None else _typed("number", bound, path) for bound in both]
@@ -231,11 +233,11 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
     if pattern is not None and not all(matches_pattern(pattern, item, path) for item in items):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
     if (span := constraint.get("range")) is not None:
-        low, high = ends(span, path)
+        low, high = range_bounds(span, path)
         if (low is not None and value < low) or (high is not None and value > high):
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
     if (span := constraint.get("length")) is not None:
-        low, high = ends(span, path)
+        low, high = range_bounds(span, path)
         if not isinstance(value, str | list | dict):
             raise refuse("the value has no length")
         if len(value) < (low or 0) or (high is not None and len(value) > high):

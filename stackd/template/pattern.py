@@ -33,7 +33,7 @@ def matches_pattern(pattern: str, text: str, path: str) -> bool:
     if not any(f"({prefix}" in pattern for prefix in AHEAD) or len(pattern) > AHEAD_CHARS_MAX:
         return _compiled(pattern, path).fullmatch(text) is not None
     for alternative in _alternatives(_without_idle(pattern)):
-        holds, rest = _looked(alternative, text, path)
+        holds, rest = _match_lookaheads(alternative, text, path)
         if _compiled(rest, path).fullmatch(text) is not None and holds:
             return True
     return False
@@ -55,7 +55,7 @@ def _compiled(pattern: str, path: str) -> Any:
         raise TemplateFault(text, path) from None
 
 
-def _looked(pattern: str, text: str, path: str, depth: int = 0) -> tuple[bool, str]:
+def _match_lookaheads(pattern: str, text: str, path: str, depth: int = 0) -> tuple[bool, str]:
     """Return whether all leading lookaheads match, and the rest of the pattern."""
     holds = True
     while (pattern := pattern.removeprefix("^")).startswith("("):
@@ -67,7 +67,7 @@ def _looked(pattern: str, text: str, path: str, depth: int = 0) -> tuple[bool, s
             holds &= is_there == inner.startswith("?=")
         elif any(f"({prefix}" in inner for prefix in AHEAD):
             choices = _alternatives(inner.removeprefix("?:"))
-            results = [_looked(choice, text, path, depth + 1) for choice in choices]
+            results = [_match_lookaheads(choice, text, path, depth + 1) for choice in choices]
             if any(left for _, left in results):  # The group also consumes text.
                 break
             holds &= any(matched for matched, _ in results)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.hot import nearest
+from stackd.template.hot import did_you_mean
 
 RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
 STEP_CHARS = 400  # Fixed cost added for each function result.
@@ -116,7 +116,7 @@ class Resolver:
 
     def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
         self.scope = scope
-        self._dialect = dialect
+        self._version = dialect
         self.chars = 0
 
     def value(self, raw: Any, location: str) -> Any:
@@ -129,10 +129,10 @@ class Resolver:
             resolved_map = {
                 name: self.value(item, f"{location}.{name}") for name, item in raw.items()
             }
-            return {name: item for name, item in resolved_map.items() if item is not NOTHING}
+            return {name: item for name, item in resolved_map.items() if item is not OMITTED}
         if isinstance(raw, list):
             resolved_list = [self.value(item, f"{location}[{at}]") for at, item in enumerate(raw)]
-            return [item for item in resolved_list if item is not NOTHING]
+            return [item for item in resolved_list if item is not OMITTED]
         return raw
 
     def function(self, raw: Mapping[str, Any], location: str) -> Function | None:
@@ -144,12 +144,12 @@ class Resolver:
         if len(raw) != 1:
             return None
         name = next(iter(raw))
-        if self._dialect.is_missing(name):
+        if self._version.is_missing(name):
             text = (
                 f'the function "{name}" is not available in template version {self.scope.version}'
             )
             raise TemplateFault(text, location)
-        return self._dialect.functions.get(
+        return self._version.functions.get(
             name
         )  # A function of a later version is plain data in earlier versions.
 
@@ -161,7 +161,7 @@ class Resolver:
         Raises:
             TemplateFault: The budget is exceeded.
         """
-        self.count(STEP_CHARS + weight(result), location)
+        self.count(STEP_CHARS + json_size(result), location)
         return result
 
     def count(self, chars: int, location: str) -> None:
@@ -178,13 +178,13 @@ class Resolver:
     def items(self, raw: Any, location: str) -> Any:
         """Resolve a value that must be a list. Null counts as an empty list."""
         resolved = self.value(raw, location)
-        if resolved is None or resolved is NOTHING:
+        if resolved is None or resolved is OMITTED:
             return []
         if resolved is not UNKNOWN and not isinstance(resolved, list):
             raise TemplateFault("expected a list", location)
         return resolved
 
-    def holds(self, raw: Any, place: str) -> bool:
+    def evaluate_condition(self, raw: Any, place: str) -> bool:
         """Evaluate a condition: a condition name, a boolean or a condition function."""
         if isinstance(raw, bool):
             return raw
@@ -192,23 +192,22 @@ class Resolver:
             return self.scope.condition(raw)
         if isinstance(raw, dict) and len(raw) == 1:
             name, argument = next(iter(raw.items()))
-            condition_functions = self._dialect.conditions
+            condition_functions = self._version.conditions
             if name in condition_functions:
                 return bool(condition_functions[name](self, argument, f"{place}.{name}"))
             if name == "get_param":
                 return bool(self.value(raw, place))
-            text = (
-                f'"{name}" cannot be used in a condition{nearest(str(name), condition_functions)}'
-            )
+            text = f'"{name}" cannot be used in a condition'
+            text += did_you_mean(str(name), condition_functions)
             raise TemplateFault(text, place)
         raise TemplateFault("the value is not a valid condition", place)
 
 
-class Nothing:
+class Omitted:
     """Placeholder for a value that `if` omits from the enclosing list or map."""
 
 
-NOTHING = Nothing()
+OMITTED = Omitted()
 
 
 def as_text(value: Any, location: str) -> str:
@@ -245,7 +244,7 @@ def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = 
     return [value.get(name) for name in (*names, *optional)]
 
 
-def weight(value: Any) -> int:
+def json_size(value: Any) -> int:
     """Estimate the JSON size of `value`, counting shared parts at each occurrence."""
     waiting, size = [value], 0
     while waiting and size <= RESULT_CHARS_MAX:

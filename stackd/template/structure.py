@@ -15,10 +15,10 @@ from typing import Any
 from stackd.template import graph
 from stackd.template.environment import Environment
 from stackd.template.hot import Template
-from stackd.template.languages import dialect_of, facts_in, parsed
+from stackd.template.languages import parse_template, pseudo_parameters_in, template_version
 
 LARGE_RESOURCES = 100  # Smaller templates are cheap, and group members would evict everything else.
-KEPT_MAX = 4
+CACHE_SIZE = 4
 
 
 class Structure:
@@ -31,20 +31,23 @@ class Structure:
     def __init__(
         self, raw: Mapping[str, Any], environment: Environment, facts: Collection[str]
     ) -> None:
-        self.template: Template = parsed(raw)
+        self.template: Template = parse_template(raw)
         resources, version = self.template.resources, self.template.version
         all_parameters = (
-            facts_in(version, dict.fromkeys(facts, ""), "").keys() | self.template.parameters
+            pseudo_parameters_in(version, dict.fromkeys(facts, ""), "").keys()
+            | self.template.parameters
         )
         self.parameter_names = frozenset(all_parameters - resources.keys())
         kinds = {
             name: environment.type_of(name, resource.type) for name, resource in resources.items()
         }
-        self.needs = graph.implied(resources, kinds, graph.needs_of(resources, self.resources_in))
+        self.dependencies = graph.with_implicit_dependencies(
+            resources, kinds, graph.explicit_dependencies(resources, self.resources_in)
+        )
 
     def resources_in(self, raw: Any) -> Iterator[str]:
         """Yield the names of the resources that `raw` refers to."""
-        referenced = dialect_of(self.template.version).names_in(raw)
+        referenced = template_version(self.template.version).names_in(raw)
         return (name for name in referenced if name not in self.parameter_names)
 
 
@@ -70,6 +73,6 @@ def structure_of(
     return _cached_structure(_Source(repr((raw, types, names)), (raw, types, names)))
 
 
-@functools.lru_cache(KEPT_MAX)
+@functools.lru_cache(CACHE_SIZE)
 def _cached_structure(source: _Source) -> Structure:
     return Structure(*source.parts)

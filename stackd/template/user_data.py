@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
-SEVERAL = ("Content-Type:", "MIME-Version:")
+MULTIPART_PREFIXES = ("Content-Type:", "MIME-Version:")
 BOUNDARY = "=" * 15 + "ringstack"
 # The first location that cfn-init checks.
 CFN_INIT_DATA = "/var/lib/heat-cfntools/cfn-init-data"
@@ -25,11 +25,11 @@ class Part(NamedTuple):
     filename: str = ""
 
 
-def joined(parts: Iterable[Part], boundary: str = BOUNDARY) -> str:
+def multipart_message(parts: Iterable[Part], boundary: str = BOUNDARY) -> str:
     """Combine parts into one MIME message, flattening nested multipart messages."""
     message = MIMEMultipart(boundary=boundary)
     for part in parts:
-        if part.text.startswith(SEVERAL):
+        if part.text.startswith(MULTIPART_PREFIXES):
             for mime_part in message_from_string(part.text).walk():
                 if not mime_part.is_multipart():
                     message.attach(mime_part)
@@ -60,7 +60,7 @@ def as_script(text: str, metadata: Mapping[str, Any]) -> str:
     Text whose first line cloud-init recognises is unchanged, and any other text runs as a shell
     script. The resource's metadata is stored where `cfn-init` finds it.
     """
-    is_known = text.startswith(("#", *SEVERAL))
+    is_known = text.startswith(("#", *MULTIPART_PREFIXES))
     if text and not is_known:
         text = f"#!/bin/sh\n{text}"
     if not metadata:
@@ -81,4 +81,4 @@ def with_metadata(text: str, metadata: Mapping[str, Any]) -> str:
     """Combine `text` with a cloud-config that writes metadata for Heat's tools."""
     file = {"path": CFN_INIT_DATA, "permissions": "0600", "content": json.dumps(dict(metadata))}
     parts = [Part(as_cloud_config({"write_files": [file]}))]
-    return joined([*parts, Part(text)] if text else parts)
+    return multipart_message([*parts, Part(text)] if text else parts)

@@ -32,7 +32,7 @@ class _Process:
         self._lock = threading.Lock()
         self._running: subprocess.Popen[bytes] | None = None
 
-    def ask(self, line: bytes) -> tuple[bytes, float]:
+    def request(self, line: bytes) -> tuple[bytes, float]:
         """Send a request line and return the response and the CPU seconds used.
 
         The response is truncated or empty if the evaluation was killed.
@@ -44,11 +44,11 @@ class _Process:
             # Retry once, because the subprocess may have exited while idle.
             for _ in range(2):
                 with contextlib.suppress(OSError, ValueError):
-                    return self._asked(line)
+                    return self._exchange(line)
                 self.close()
         raise Unavailable("NoProcess", "the yaql process is not responding")
 
-    def _asked(self, line: bytes) -> tuple[bytes, float]:
+    def _exchange(self, line: bytes) -> tuple[bytes, float]:
         if self._running is None:
             pipe = subprocess.PIPE
             self._running = subprocess.Popen(  # noqa: S603 - our own
@@ -99,7 +99,7 @@ class Expressions:
         key = json.dumps(request)
         if key not in self._answers and self._left_s > 0:
             line = json.dumps({**request, "left_s": max(self._left_s, 0.001)})
-            self._answers[key], used_s = PROCESS.ask(f"{line}\n".encode())
+            self._answers[key], used_s = PROCESS.request(f"{line}\n".encode())
             self._left_s -= used_s
         try:
             response = json.loads(self._answers.get(key, b""))

@@ -23,12 +23,12 @@ LIMITS = {"yaql.limitIterators": 200, "yaql.memoryQuota": 10_000}
 MEMORY_BYTES = 256 << 20
 ANSWER_CHARS_MAX = 1 << 20
 IDLE_S = 30  # The process exits after this idle time.
-NOBODY = 65_534
+NOBODY_UID = 65_534
 # Loads the modules that the sandbox could not open later.
-LOADING = r"[datetime('2000', '%Y'), '\n\N{BULLET}']"
+PRELOAD_EXPRESSION = r"[datetime('2000', '%Y'), '\n\N{BULLET}']"
 
 
-def answer(engine: Any, context: Any) -> str:
+def handle_request(engine: Any, context: Any) -> str:
     """Read one request and return JSON with either `value` or `error`.
 
     Without `data`, the expression is only parsed.
@@ -57,11 +57,11 @@ def _plain(value: Any) -> Any:
     return sorted(value, key=repr) if isinstance(value, (set, frozenset)) else str(value)
 
 
-def _cage() -> None:
+def _enter_sandbox() -> None:
     if os.geteuid() == 0:
         os.setgroups([])
-        os.setgid(NOBODY)
-        os.setuid(NOBODY)
+        os.setgid(NOBODY_UID)
+        os.setuid(NOBODY_UID)
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
     for name in ("CORE", "FSIZE", "NOFILE", "NPROC"):
         resource.setrlimit(getattr(resource, f"RLIMIT_{name}"), (0, 0))
@@ -73,19 +73,19 @@ def main() -> None:
     A line with the CPU seconds used follows each response, even a missing one.
     """
     engine, context = yaql.YaqlFactory().create(LIMITS), yaql.create_context()
-    engine(LOADING).evaluate({}, context)
+    engine(PRELOAD_EXPRESSION).evaluate({}, context)
     waiting = select.poll()
     waiting.register(sys.stdin, select.POLLIN)
     while [event for _, event in waiting.poll(IDLE_S * 1000)] == [select.POLLIN]:
         if (child := os.fork()) == 0:
             try:
                 try:
-                    _cage()
+                    _enter_sandbox()
                 except OSError as error:
                     sys.stdin.buffer.readline()
                     sys.stdout.write(json.dumps({"error": f"cannot create the sandbox: {error}"}))
                 else:
-                    sys.stdout.write(answer(engine, context))
+                    sys.stdout.write(handle_request(engine, context))
                 sys.stdout.flush()
             finally:
                 os._exit(0)

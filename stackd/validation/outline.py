@@ -19,11 +19,11 @@ from stackd.resources.registry import properties_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX
-from stackd.template.languages import parsed
-from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, weight
+from stackd.template.languages import parse_template
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, json_size
 from stackd.validation.preview import to_preview_value
 
-NOBODY = "None"  # Placeholder ID of a stack that does not exist.
+PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
     4 * RESULT_CHARS_MAX
 )  # Limit on the resolved properties of a stack and its nested stacks in one request.
@@ -41,20 +41,20 @@ class ResourceBudget:
         self._left, self._written = RESOURCES_MAX, 0
         self._taken: list[ResolvedTemplate] = []
 
-    def take(self, design: ResolvedTemplate) -> None:
+    def charge(self, design: ResolvedTemplate) -> None:
         """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
         self._left -= len(design.resources)
         if self._left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
         self._taken.append(design)
-        self._written += weight([resource.properties for resource in design.resources.values()])
+        self._written += json_size([resource.properties for resource in design.resources.values()])
         if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
             text = "The nested stacks contain too much data for one response."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 
-def within(
+def resolve_nested(
     service: Service, stack: Row, design: ResolvedTemplate, name: str
 ) -> tuple[Row, ResolvedTemplate] | None:
     """Return the row and resolved template of the nested stack of resource `name`.
@@ -65,7 +65,7 @@ def within(
     if not isinstance(kind, Nested):
         return None
     row: Row = {
-        "id": NOBODY,
+        "id": PLACEHOLDER_ID,
         "name": name,
         "type": design.resources[name].type,
         "resolved_type": target,
@@ -78,7 +78,7 @@ def within(
         files = stacks.load_definition(stack["definition"]).files
         environment = definition.environment
         # Undeclared parameters are rejected at creation.
-        declared = parsed(definition.template).parameters
+        declared = parse_template(definition.template).parameters
         values = {key: value for key, value in environment.parameters.items() if key in declared}
         later = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=values)
@@ -89,7 +89,7 @@ def within(
             "definition": msgspec.to_builtins(definition),
         }
         return inner, ResolvedTemplate(
-            definition, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
+            definition, stacks.pseudo_parameters(inner), evaluate=design.evaluate, unknown=later
         )
     except TemplateFault:
         return None
@@ -114,19 +114,23 @@ def _outline(
     room: ResourceBudget,
     depth: int,
 ) -> list[Any]:
-    room.take(design)
+    room.charge(design)
     users = defaultdict[str, list[str]](list)
-    for name, needs in design.needs.items():
+    for name, needs in design.dependencies.items():
         for need in needs:
             users[need].append(name)
     entries: list[Any] = []
     for name, definition in design.resources.items():
-        inner = within(service, stack, design, name) if depth else None
+        inner = resolve_nested(service, stack, design, name) if depth else None
         if inner is not None:
             entries.append(_outline(service, *inner, name, room, depth - 1))
             continue
         _, kind, properties = properties_of(design, name)
-        identity = {"stack_name": stack["name"], "stack_id": NOBODY, "tenant": stack["project_id"]}
+        identity = {
+            "stack_name": stack["name"],
+            "stack_id": PLACEHOLDER_ID,
+            "tenant": stack["project_id"],
+        }
         entries.append(
             {
                 "resource_name": name,

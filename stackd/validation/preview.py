@@ -12,9 +12,9 @@ from stackd.resources.nested import Nested
 from stackd.resources.registry import (
     check_external,
     check_supported,
-    kind_of,
     plan_update,
     properties_of,
+    resource_type_of,
 )
 from stackd.template.definition import LATER, ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
@@ -50,12 +50,15 @@ def changes(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
     return result
 
 
-def foresee(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
+def record_prediction(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
     """Record the predicted attributes of a resource that the update keeps.
 
     The reference of a nested stack may come from one of its outputs.
     """
-    kind, after = kind_of(row["resolved_type"], row["name"]), {**row, "attributes": attributes}
+    kind, after = (
+        resource_type_of(row["resolved_type"], row["name"]),
+        {**row, "attributes": attributes},
+    )
     data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
     design.add_resource_data([{**after, "status": COMPLETE, "data": data}])
 
@@ -68,13 +71,13 @@ def steps(
 ) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
     """Fill `result` as `changes` does, yielding each nested stack updated in place.
 
-    The caller may inspect that stack and call `foresee` before resuming. `live` holds the drifted
-    properties by resource ID. If `live` is None, references were not resolved, so unsupported
-    updates are not detected.
+    The caller may inspect that stack and call `record_prediction` before resuming. `live` holds the
+    drifted properties by resource ID. If `live` is None, references were not resolved, so
+    unsupported updates are not detected.
     """
     current = {row["name"]: row for row in resource_rows if not row["replaced"]}
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
-    for name in graphlib.TopologicalSorter(design.needs).static_order():
+    for name in graphlib.TopologicalSorter(design.dependencies).static_order():
         target, kind, after = properties_of(design, name)
         row, entry = (
             current.get(name),
@@ -99,7 +102,7 @@ def steps(
         row = {**row, "resolved_type": target, "type": design.resources[name].type}
         is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
-        foresee(
+        record_prediction(
             design, row, kind.preview_attributes(attributes, after, other) if is_due else attributes
         )
         result[UPDATED if is_due else UNCHANGED].append(

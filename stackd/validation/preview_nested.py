@@ -13,7 +13,7 @@ from stackd.engine.stack_actions import drift
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import UnsupportedUpdate, kind_of, properties_of
+from stackd.resources.registry import UnsupportedUpdate, properties_of, resource_type_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.resolver import Evaluate, has_unknown
@@ -51,9 +51,9 @@ async def _preview_stack(
         resource_rows = await stacks.resources_of(db, stack["id"])
     definition = await service.offload(stacks.load_definition, stack["definition"])
     design = await service.offload(
-        lambda: ResolvedTemplate(definition, stacks.facts_of(stack), evaluate=evaluate)
+        lambda: ResolvedTemplate(definition, stacks.pseudo_parameters(stack), evaluate=evaluate)
     )
-    await service.offload(room.take, design)
+    await service.offload(room.charge, design)
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
     result.append(({**stack, "definition": {"secrets": secrets}}, changes))
@@ -71,7 +71,7 @@ async def _preview_stack(
         await kind.plan(task)
         nested_definition = msgspec.to_builtins(await service.offload(kind.nested_definition, task))
         inner = {
-            **await kind.inner(task),
+            **await kind.nested_stack(task),
             "definition": nested_definition,
             "parent_resource": row["name"],
         }
@@ -79,7 +79,9 @@ async def _preview_stack(
         inner |= {name: stack[name] for name in ("user_id", "action")}
         inner = stacks.with_files(inner, stack["definition"]["files"])
         within = await _preview_stack(service, inner, room, evaluate, result)
-        preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
+        preview.record_prediction(
+            design, row, await service.offload(kind.predict_attributes, task, within)
+        )
     return design
 
 
@@ -92,7 +94,7 @@ async def _unchanged_references(
         name = row["name"]
         if row["replaced"] or row["physical_id"] is None or name not in design.resources:
             continue
-        if references.has_references(kind_of(row["resolved_type"], name).properties):
+        if references.has_references(resource_type_of(row["resolved_type"], name).properties):
             target, _, properties = await service.offload(properties_of, design, name)
             task = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.unchanged(task, target, properties)

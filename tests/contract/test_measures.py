@@ -15,10 +15,10 @@ from core.limits import FRAME_BYTES_MAX
 from core.rpc.link import Link
 from core.sql.fair_lock import ASKER
 from meterd import wire
-from meterd.aggregates.offload import GoOn, in_thread
+from meterd.aggregates.offload import CancelCheck, in_thread
 from meterd.calculations import CALCULATIONS
-from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures
-from meterd.daemon_measures import OWN_MAX, DaemonMeasures
+from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures
+from meterd.daemon_measures import PER_PROJECT_MAX, DaemonMeasures
 from meterd.local_measures import InProcessMeasures, LocalMeasures
 from meterd.points import MemoryPoints, Points
 from meterd.rpc import Calls
@@ -77,7 +77,7 @@ def test_calculation_sees_written_points(on_measures: Any) -> None:
         await measures.write({A: Incoming([2, 1], [0.5, 1], 60), B: Incoming([3], [1.0], 60)})
         assert await measures.metric_ids() == [A, B]
         assert await measures.metric_ids(A, 1) == [B]
-        await measures.forget([B])
+        await measures.delete([B])
         assert await measures.calculate("times", {"metrics": [A, B]}) == {A: [1, 2]}
 
     on_measures(work)
@@ -139,9 +139,16 @@ def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
         await calls.frames.listen(address)
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
-        for operation in (wire.WRITE, wire.FORGET, wire.METRIC_IDS, wire.REST, wire.GIVE_UP, 200):
+        for operation in (
+            wire.WRITE,
+            wire.DELETE,
+            wire.METRIC_IDS,
+            wire.CONTINUE,
+            wire.CANCEL,
+            200,
+        ):
             for body in (b"", b"\xc1", msgspec.msgpack.encode({"a": 1})):
-                assert (await link.ask(operation, 0, b"", body)).status == wire.BAD
+                assert (await link.ask(operation, 0, b"", body)).status == wire.MALFORMED
         link.close()
         calls.frames.close()
 
@@ -156,7 +163,7 @@ def test_cancelled_calculations_stop_and_release_slots(
     async def work(measures: Measures) -> None:
         loop, begun, ended = asyncio.get_running_loop(), asyncio.Semaphore(0), asyncio.Semaphore(0)
 
-        def for_ever(go_on: GoOn) -> None:
+        def for_ever(go_on: CancelCheck) -> None:
             loop.call_soon_threadsafe(begun.release)
             try:
                 while True:
@@ -171,9 +178,10 @@ def test_cancelled_calculations_stop_and_release_slots(
         monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: in_thread(for_ever))
         monkeypatch.setitem(CALCULATIONS, "short", lambda *_: in_thread(lambda _: "done"))
         async with asyncio.timeout(30):
-            for _ in range(CALCULATED_AT_ONCE):
+            for _ in range(CONCURRENT_CALCULATIONS):
                 tasks = [
-                    asyncio.create_task(calculate_as("greedy", "endless")) for _ in range(OWN_MAX)
+                    asyncio.create_task(calculate_as("greedy", "endless"))
+                    for _ in range(PER_PROJECT_MAX)
                 ]
                 for _ in tasks:
                     await begun.acquire()

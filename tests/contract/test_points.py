@@ -38,9 +38,9 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
 
         async def between() -> None:
             if request.param != "log":
-                await points.upkeep.seal()
+                await points.compactor.seal()
             if request.param in {"merged", "cluster"}:
-                await points.upkeep.merge()
+                await points.compactor.merge()
             if request.param == "reopened":
                 points.__init__(FakeClockEnv(), store)  # type: ignore[misc]
 
@@ -109,7 +109,7 @@ def test_deleted_metric_stays_deleted_and_can_be_rewritten(on_points: Any) -> No
     async def work(points: Points, between: Between) -> None:
         await points.write({A: some([1]), B: some([1])})
         await between()
-        await points.forget([A, C])
+        await points.delete([A, C])
         assert await read(points, A, B) == {B: [(1, 1.0)]}
         await between()
         assert await points.metric_ids() == [B]
@@ -137,7 +137,7 @@ def test_metrics_are_listed_in_pages(on_points: Any) -> None:
         await points.write({metric: some([1]) for metric in names[::2]})
         await between()
         await points.write({metric: some([1]) for metric in names[1::2]})
-        await points.forget([names[3]])
+        await points.delete([names[3]])
         left = [*names[:3], *names[4:]]
         assert await points.metric_ids(limit=2) == left[:2]
         assert await points.metric_ids(left[1], 4) == left[2:6]

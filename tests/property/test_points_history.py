@@ -58,7 +58,7 @@ def test_two_processes_and_the_model_agree(history: list[tuple[int, tuple[str, A
                 case "restart":
                     processes[process_index] = RingPoints(env, store)
                 case _:
-                    await getattr(points.upkeep, step)()
+                    await getattr(points.compactor, step)()
         for points in (*processes, RingPoints(env, store)):
             assert await all_of(points) == await all_of(model)
             assert await points.metric_ids() == await model.metric_ids()

@@ -81,7 +81,7 @@ class WatchedMetrics:
         service = self._site.meterd
         last_ns = service.now_us() * 1000 - 10**9
         times = [last_ns - ago * MINUTE_NS for ago in reversed(range(len(self.values)))]
-        await service.measures.forget(self._ids)
+        await service.measures.delete(self._ids)
         points = Incoming(times, list(map(float, self.values)), 86_400)
         await service.measures.write(dict.fromkeys(self._ids, points) if times else {})
 

@@ -11,7 +11,7 @@ def test_demo_template_is_valid() -> None:
     design = ResolvedTemplate(StackDefinition(template()), FACTS)
     for name in design.resources:
         properties_of(design, name)
-    lines = drawing(design.needs)
+    lines = drawing(design.dependencies)
     assert lines[0].startswith("disk1 · disk2")
     assert "ready (done, server1, server2)" in lines[-1]
 

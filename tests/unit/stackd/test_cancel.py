@@ -168,7 +168,7 @@ def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> N
     site.look()
     site.advance_clock(10)
     while (row := site.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
-        site.run(ConvergePass(site.stackd, row).at_all())
+        site.run(ConvergePass(site.stackd, row).run_once())
     assert cancel(site, "cancel_update") == "DELETE_FAILED"
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
 

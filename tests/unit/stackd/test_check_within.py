@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 from stackd.validation import nested
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
@@ -181,9 +181,9 @@ def test_file_is_parsed_a_bounded_number_of_times(site: OrchestrationHarness) ->
     template = template_of(
         {name: {"get_attr": [name, "own"]} for name in definitions}, **definitions
     )
-    before = loaded.cache_info().misses
+    before = load_document.cache_info().misses
     assert site.stack("POST", "/validate", {"template": template, "files": files}).status == 200
-    assert loaded.cache_info().misses - before <= 2 * len(files)
+    assert load_document.cache_info().misses - before <= 2 * len(files)
 
 
 def around(inner: dict[str, Any], **properties: Any) -> dict[str, Any]:

@@ -20,9 +20,9 @@ from core.errors import Refused
 from core.http.server import Request
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
-from stackd.resources.amazon_compute import fitting
+from stackd.resources.amazon_compute import matching_flavor
 from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, store_template
@@ -105,7 +105,7 @@ def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
 def resolved(value: Any, **template: Any) -> Any:
     """Resolve a value, or a YAML string, in a minimal CloudFormation template."""
     if isinstance(value, str):
-        value = loaded(f"value: {value}")["value"]
+        value = load_document(f"value: {value}")["value"]
     raw = {"AWSTemplateFormatVersion": "2010-09-09", "Resources": ONE, **template}
     return ResolvedTemplate(StackDefinition(raw, region="here"), FACTS).value(value, "here")
 
@@ -278,10 +278,10 @@ def test_aws_instance_types_map_to_flavors() -> None:
         for ram in (512, 2048, 4096, 65536)
     ]
     expected = {"f2048": "2048", "t2.micro": "2048", "m5.medium": "4096", "m5.4xlarge": "65536"}
-    assert {name: fitting(flavors, name) for name in expected} == expected
+    assert {name: matching_flavor(flavors, name) for name in expected} == expected
     for name in ("t2.gigantic", "micro", "m5.²xlarge", "m5.99xlarge"):
         with pytest.raises(Refused):
-            fitting(flavors, name)
+            matching_flavor(flavors, name)
 
 
 def simple(value: str, **resources: Any) -> str:

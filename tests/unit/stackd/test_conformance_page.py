@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import PUBLIC
-from stackd.resources.registry import KINDS
+from stackd.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import OrchestrationHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-orchestration.md"
@@ -26,4 +26,4 @@ def test_the_page_lists_every_operation_and_type(tmp_path: Path) -> None:
     site.close()
     assert sorted(ROW.findall(page)) == expected
     assert f"{len(expected)} operations" in page
-    assert [name for name in KINDS if f"`{name}`" not in page] == []
+    assert [name for name in RESOURCE_TYPES if f"`{name}`" not in page] == []

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.definition import received
+from stackd.template.definition import build_definition
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -32,7 +32,7 @@ def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
     inner = json.dumps(template_of() | {"parameters": {"p": {"type": kind}}})
     body = {"template": template_of(), "files": {**files, "i.yaml": inner, "guest.json": "[]"}}
     body |= {"environment_files": list(files), "environment": environments[-1]}
-    return received(body).environment.parameter_defaults["p"]
+    return build_definition(body).environment.parameter_defaults["p"]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.hot import loaded
+from stackd.template.hot import load_document
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 
@@ -34,11 +34,11 @@ HOSTILE = {
 @pytest.mark.parametrize("name", HOSTILE)
 def test_yaml_limits_apply_before_construction(name: str) -> None:
     with pytest.raises(TemplateFault, match=r"too deep|a number"):
-        loaded(HOSTILE[name])
+        load_document(HOSTILE[name])
 
 
 def test_ordinary_aliases_and_merges_are_accepted() -> None:
-    document = loaded("a: &a {k: 0x10}\nb: {<<: *a, more: [*a]}")
+    document = load_document("a: &a {k: 0x10}\nb: {<<: *a, more: [*a]}")
     assert document["b"] == {"k": 16, "more": [{"k": 16}]}
 
 

@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from stackd.db import stacks
-from stackd.purge import KEPT_US, forget
+from stackd.purge import RETENTION_US, purge_deleted
 from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
 
 
@@ -107,7 +107,7 @@ def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> Non
 
     async def after(**options: Any) -> list[str]:
         async with site.database.write() as db:
-            await forget(db, **options)
+            await purge_deleted(db, **options)
             left = await rows.fetch_all(db, stacks.TABLE.select().order_by(stacks.TABLE.c.name))
             events = {row["stack_id"] for row in await rows.fetch_all(db, stacks.EVENTS.select())}
         assert events == {row["id"] for row in left}
@@ -116,7 +116,7 @@ def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> Non
     now_us = site.env.wall_us()
     assert site.run(after(now_us=now_us)) == ["a", "b", "c"]
     assert site.run(after(now_us=now_us, kept_max=1)) == ["b", "c"]
-    assert site.run(after(now_us=now_us + 2 * KEPT_US)) == ["c"]
+    assert site.run(after(now_us=now_us + 2 * RETENTION_US)) == ["c"]
 
 
 def test_large_deleted_stack_keeps_only_name_and_events(site: OrchestrationHarness) -> None:

@@ -38,7 +38,7 @@ def test_stale_reconcile_pass_changes_nothing(site: OrchestrationHarness, after:
     else:
         site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
     expected = site.row()
-    assert site.run(ConvergePass(site.stackd, old).at_all())
+    assert site.run(ConvergePass(site.stackd, old).run_once())
     assert site.row() == expected
     status = "DELETE_COMPLETE" if after is None else "ROLLBACK_COMPLETE"
     assert site.made()["stack_status"] == status

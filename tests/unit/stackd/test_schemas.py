@@ -12,7 +12,7 @@ from authd.credential.access_keys import holder_of
 from core.sql import rows
 from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
-from stackd.resources.registry import KINDS
+from stackd.resources.registry import RESOURCE_TYPES
 from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
@@ -75,11 +75,11 @@ def test_properties_that_would_be_ignored_are_rejected(
     assert words in str(judged.get("Warnings") or judged["error"]["message"])
 
 
-@pytest.mark.parametrize("name", KINDS)
+@pytest.mark.parametrize("name", RESOURCE_TYPES)
 def test_any_property_may_be_unresolved(name: str) -> None:
     """No type may crash on an UNKNOWN property, list item or map value."""
-    kind = KINDS[name]
-    schemas = kind.words or kind.properties
+    kind = RESOURCE_TYPES[name]
+    schemas = kind.template_properties or kind.properties
     needed = {key: UNKNOWN for key, schema in schemas.items() if schema.required}
     for key, schema in schemas.items():
         inner = {"list": [UNKNOWN], "map": dict.fromkeys(schema.parts or "a", UNKNOWN)}

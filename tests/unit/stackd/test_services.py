@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from stackd.resources.registry import KINDS
+from stackd.resources.registry import RESOURCE_TYPES
 from stackd.template.definition import CONSOLES
 from stackd.template.user_data import as_script
 from tests.support.compute_harness import IMAGE, NETWORK
@@ -228,7 +228,7 @@ def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) 
         )
     )
     missing = {
-        name: set(KINDS[row["resource_type"]].attributes) - {*row["attributes"], CONSOLES}
+        name: set(RESOURCE_TYPES[row["resource_type"]].attributes) - {*row["attributes"], CONSOLES}
         for name, row in site.resources().items()
     }
     assert {

@@ -19,7 +19,7 @@ def test_template_storage_is_limited_per_project(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Stacks, updates, snapshots and change sets all count, and deletion frees space."""
-    monkeypatch.setattr(quota, "ROOM_BYTES", 20_000)
+    monkeypatch.setattr(quota, "QUOTA_BYTES", 20_000)
     template, files = template_of(one=for_test()), {"long": "x" * 6000}
     body = {"template": template, "files": files}
     site.make(template, files=files)
@@ -45,7 +45,7 @@ def test_template_storage_is_limited_per_project(
 def test_inherited_environment_counts_for_each_nested_stack(
     site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
 ) -> None:
-    monkeypatch.setattr(quota, "ROOM_BYTES", 200_000)
+    monkeypatch.setattr(quota, "QUOTA_BYTES", 200_000)
     group = resource("OS::Heat::ResourceGroup", count=10, resource_def=resource("in.yaml"))
     template, files = template_of(group=group), {"in.yaml": json.dumps(template_of())}
     if is_later:

@@ -42,9 +42,11 @@ def test_dependencies_follow_the_registry() -> None:
     template = large(
         port=resource("My::Port", network="n"), subnet=resource("My::Subnet", network="n")
     )
-    assert ResolvedTemplate(StackDefinition(template), {}).needs["port"] == set()
+    assert ResolvedTemplate(StackDefinition(template), {}).dependencies["port"] == set()
     registry = Environment(resource_registry={"My::*": "OS::Neutron::*"})
-    assert ResolvedTemplate(StackDefinition(template, registry), {}).needs["port"] == {"subnet"}
+    assert ResolvedTemplate(StackDefinition(template, registry), {}).dependencies["port"] == {
+        "subnet"
+    }
 
 
 def test_dependencies_follow_the_parameters() -> None:
@@ -55,9 +57,9 @@ def test_dependencies_follow_the_parameters() -> None:
     template["parameters"] = {"both": {"type": "boolean"}}
     for both, needs in ((False, set()), (True, {"two"}), (False, set())):
         assert (
-            ResolvedTemplate(StackDefinition(template, Environment({"both": both})), {}).needs[
-                "one"
-            ]
+            ResolvedTemplate(
+                StackDefinition(template, Environment({"both": both})), {}
+            ).dependencies["one"]
             == needs
         )
 

@@ -10,7 +10,7 @@ import pytest
 
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
 from stackd.resources.references import COLLECTIONS
-from stackd.resources.registry import EXTERNAL, KINDS, is_same_type
+from stackd.resources.registry import EXTERNAL, RESOURCE_TYPES, is_same_type
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -46,15 +46,15 @@ REPLACING = {
 
 
 def test_every_property_declares_its_update_behaviour() -> None:
-    for type_name, kind in {**KINDS, "external": EXTERNAL}.items():
-        for name, schema in (*kind.properties.items(), *(kind.words or {}).items()):
+    for type_name, kind in {**RESOURCE_TYPES, "external": EXTERNAL}.items():
+        for name, schema in (*kind.properties.items(), *(kind.template_properties or {}).items()):
             assert schema.change in {IN_PLACE, REPLACE, UNSUPPORTED}, (type_name, name)
             assert schema.refers in {"", *COLLECTIONS}, (type_name, name)
 
 
 @pytest.mark.parametrize("type_name", REPLACING)
 def test_stateful_types_are_replaced_only_where_upstream_does(type_name: str) -> None:
-    schemas = KINDS[type_name].words or KINDS[type_name].properties
+    schemas = RESOURCE_TYPES[type_name].template_properties or RESOURCE_TYPES[type_name].properties
     replacing = sorted(name for name, schema in schemas.items() if schema.change == REPLACE)
     assert replacing == REPLACING[type_name].split()
 

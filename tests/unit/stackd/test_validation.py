@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from stackd.resources import unsupported
-from stackd.resources.registry import KINDS
+from stackd.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     for_test,
@@ -82,7 +82,7 @@ def test_cloudformation_validation_rejects_instead_of_warning(site: Orchestratio
 
 
 def test_no_type_is_both_supported_and_unsupported() -> None:
-    assert not KINDS.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
+    assert not RESOURCE_TYPES.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
 
 
 def test_validation_reports_all_parameter_details(site: OrchestrationHarness) -> None:
