@@ -87,7 +87,7 @@ def test_long_listing_is_small_when_compressed() -> None:
     request = Request("GET", "/console/bucket/b", "", {b"accept-encoding": b"gzip, br"})
     variables = {
         "bucket": "b",
-        "keeps": False,
+        "keeps_versions": False,
         "prefix_in": "holiday/2026/",
         "begins": "",
         "site": "https://cloud.example.org",
