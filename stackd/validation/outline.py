@@ -14,15 +14,16 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
-from stackd.resources.nested import Nested
+from stackd.resources.nested import POLICY, SIZES, File, Nested
 from stackd.resources.registry import properties_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parse_template
-from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, json_size
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, json_size
 from stackd.validation.preview import to_preview_value
 
+STRUCTURAL_PROPERTIES = (*SIZES, "parameters", "resource", "resource_def", "resources", "servers")
 PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
     4 * RESULT_CHARS_MAX
@@ -62,7 +63,7 @@ def resolve_nested(
     Return None if the resource is not a nested stack or its template cannot be resolved yet.
     """
     target, kind, properties = properties_of(design, name)
-    if not isinstance(kind, Nested):
+    if not isinstance(kind, Nested) or _has_unknown_structure(kind, properties):
         return None
     row: Row = {
         "id": PLACEHOLDER_ID,
@@ -93,6 +94,15 @@ def resolve_nested(
         )
     except TemplateFault:
         return None
+
+
+def _has_unknown_structure(kind: Nested, properties: Row) -> bool:
+    """Return True if a property that determines the nested template is not known yet."""
+    if isinstance(kind, File):  # Its properties are only parameter values.
+        return False
+    return any(properties.get(name) is UNKNOWN for name in STRUCTURAL_PROPERTIES) or has_unknown(
+        [properties.get(POLICY), properties.get("rolling_updates")]
+    )
 
 
 def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]:
