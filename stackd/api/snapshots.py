@@ -16,7 +16,7 @@ from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import change_owner, check_not_in_progress, check_rights
 from stackd.api.stack_routing import STACK_PATH, limit_nesting
-from stackd.api.stacks import validate_stack
+from stackd.api.stack_validation import validate_stack
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.db import snapshots, stacks

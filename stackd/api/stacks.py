@@ -44,6 +44,7 @@ from stackd.api.stack_routing import (
     limit_nesting,
     rule_of,
 )
+from stackd.api.stack_validation import parse_tags, stored_definition, validate_stack
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     StackFault,
@@ -60,7 +61,6 @@ from stackd.template.definition import (
 from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
-from stackd.validation.nested import check_all
 from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
@@ -252,7 +252,7 @@ class Stacks:
             user_name=identity.user_name,
             timeout_min=body.get("timeout_mins"),
             disable_rollback=body.get("disable_rollback", True) is not False,
-            tags=_tags(body.get("tags")),
+            tags=parse_tags(body.get("tags")),
         )
         try:
             definition = await self._requested_definition(call, body)
@@ -426,7 +426,7 @@ class Stacks:
                 "started_us": now_us,
             }
             if "tags" in body:
-                columns["tags"] = _tags(body["tags"])
+                columns["tags"] = parse_tags(body["tags"])
             if body.get("timeout_mins"):
                 columns["timeout_min"] = body["timeout_mins"]
             if body.get("disable_rollback") is not None:
@@ -588,30 +588,3 @@ class Stacks:
         if name not in stack_outputs.values:
             raise StackFault(404, "NotFound", f"Specified output key {name[:255]} not found.")
         return {"output": view.output(design, name, stack_outputs)}
-
-
-def stored_definition(definition: StackDefinition, design: ResolvedTemplate) -> Row:
-    """Return the definition to store, with only the imports that the template uses."""
-    for name in design.template.outputs:
-        design.output(name)
-    imports = {name: definition.imports[name] for name in sorted(design.imported_names)}
-    stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
-    return stored
-
-
-def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
-    """Resolve a stack's template and validate all resources. Raises TemplateFault."""
-    design = stacks.resolve_template(row)
-    check_all(service, row, design)
-    return design
-
-
-def _tags(value: Any) -> list[str]:
-    tags = value.split(",") if isinstance(value, str) else value or []
-    if not isinstance(tags, list) or any(
-        not isinstance(tag, str) or len(tag) > 80 or "," in tag for tag in tags
-    ):
-        raise bad_request(
-            "Invalid tags: each tag must be a string of at most 80 characters without a comma."
-        )
-    return [tag for tag in tags if tag]

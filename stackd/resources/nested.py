@@ -554,42 +554,6 @@ def _apply_snapshot_membership(task: ResourceContext) -> bool:
     return is_now
 
 
-class ResourceChain(ResourceGroup):
-    """OS::Heat::ResourceChain: one resource per listed type, with shared properties.
-
-    They are created concurrently or in sequence.
-    """
-
-    properties: ClassVar = {
-        "resources": Property("list", required=True, change=IN_PLACE),
-        "resource_properties": Property("map", default={}, change=IN_PLACE),
-        "concurrent": Property("boolean", default=False, change=IN_PLACE),
-    }
-
-    def resources(self, task: ResourceContext) -> dict[str, Any]:
-        """Return the chain's resource definitions by index."""
-        values, definitions = task.properties, dict[str, Any]()
-        for number, kind in enumerate(values["resources"]):
-            definitions[str(number)] = {"type": kind, "properties": values["resource_properties"]}
-            if number and not values["concurrent"]:
-                definitions[str(number)]["depends_on"] = str(number - 1)
-        return definitions
-
-    def examples(self, task: ResourceContext) -> dict[str, Any]:
-        """Return one example member for each distinct type."""
-        values = task.properties
-        type_names = () if values["resources"] is UNKNOWN else values["resources"]
-        first = {
-            str(kind): (number, kind) for number, kind in reversed(list(enumerate(type_names)))
-        }
-        if len(first) * json_size(values["resource_properties"]) > RESULT_CHARS_MAX:
-            return {}
-        return {
-            str(number): {"type": kind, "properties": values["resource_properties"]}
-            for number, kind in sorted(first.values())
-        }
-
-
 def outputs_in(text: str) -> set[str]:
     """Return the output names in a template's text. Raises TemplateFault."""
     return set(section(load_document(text).get("outputs"), "outputs"))
@@ -599,5 +563,4 @@ FILE = File()
 KINDS: dict[str, ResourceType] = {
     "OS::Heat::Stack": Stack(),
     "OS::Heat::ResourceGroup": ResourceGroup(),
-    "OS::Heat::ResourceChain": ResourceChain(),
 }

@@ -1,0 +1,45 @@
+"""Validation of the template and tags of a stack request."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from core.api.fault import bad_request
+from core.sql.rows import Row
+from stackd.db import stacks
+from stackd.service import Service
+from stackd.template.definition import (
+    ResolvedTemplate,
+    StackDefinition,
+)
+from stackd.validation.nested import check_all
+
+
+def stored_definition(definition: StackDefinition, design: ResolvedTemplate) -> Row:
+    """Return the definition to store, with only the imports that the template uses."""
+    for name in design.template.outputs:
+        design.output(name)
+    imports = {name: definition.imports[name] for name in sorted(design.imported_names)}
+    stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
+    return stored
+
+
+def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
+    """Resolve a stack's template and validate all resources. Raises TemplateFault."""
+    design = stacks.resolve_template(row)
+    check_all(service, row, design)
+    return design
+
+
+def parse_tags(value: Any) -> list[str]:
+    """Return the tags in a list or a comma-separated string. Raises Fault 400."""
+    tags = value.split(",") if isinstance(value, str) else value or []
+    if not isinstance(tags, list) or any(
+        not isinstance(tag, str) or len(tag) > 80 or "," in tag for tag in tags
+    ):
+        raise bad_request(
+            "Invalid tags: each tag must be a string of at most 80 characters without a comma."
+        )
+    return [tag for tag in tags if tag]
