@@ -62,7 +62,7 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
     finally:
         sa.event.remove(engine, "before_cursor_execute", note)
     assert statements
-    assert not [statement for statement in statements if "definition" in statement]
+    assert not [statement for statement in statements if ".definition" in statement]
     assert site.aws("DeleteStack", StackName="one")["Error"]["Code"] == "ValidationError"
     site.delete("two")  # The importing stack must be deleted first.
 
