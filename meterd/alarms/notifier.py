@@ -26,7 +26,7 @@ from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.collection.settings import file_in
 from meterd.service import Service
-from meterd.tables.alarm import work
+from meterd.tables.alarm import alarm_job
 
 log = logging.getLogger("ringstack.alarms")
 
@@ -40,10 +40,10 @@ WAITING_MAX, PROJECT_WAITING_MAX = (
 MINUTE_US = 60_000_000
 # The resolved address is omitted, so that tenants cannot probe the operator's internal names.
 NOT_ALLOWED = "its host has an address that is not public, or a port that is not allowed"
-JOBS = JobQueue(work, alone=(KIND,))
+JOBS = JobQueue(alarm_job, alone=(KIND,))
 
 
-async def announce(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
+async def queue_actions(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
     """Queue the actions for an alarm's new state.
 
     A repeated state is not queued while an earlier notification is pending. Event alarms queue
@@ -82,9 +82,9 @@ async def announce(db: Connection, service: Service, alarm: Row, decision: Decis
 
 
 async def _is_full(db: Connection, alarm: Row) -> bool:
-    waiting = work, work.c.kind == KIND, work.c.project_id == alarm["project_id"]
+    waiting = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
     return (
-        await rows.count(db, *waiting, work.c.subject_id == alarm["id"]) >= WAITING_MAX
+        await rows.count(db, *waiting, alarm_job.c.subject_id == alarm["id"]) >= WAITING_MAX
         or await rows.count(db, *waiting) >= PROJECT_WAITING_MAX
     )
 
@@ -106,15 +106,15 @@ async def notify(service: Service, row: Row) -> Finish:
         left.remove(url)
         async with service.database.write() as db:
             parameters = {"parameters": {"urls": left, "told": payload}}
-            await rows.update(db, work, row["id"], parameters)
+            await rows.update(db, alarm_job, row["id"], parameters)
             if reason:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
     if failures:
         raise Unavailable("NotHeard", "; ".join(failures)[:1000])
-    return nothing
+    return finish_unchanged
 
 
-async def nothing(db: Connection) -> None:
+async def finish_unchanged(db: Connection) -> None:
     """Finish a job without changing any rows."""
     del db
 
@@ -126,7 +126,7 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
         "the target was unreachable or did not accept the notification for "
         f"{DEADLINE_S // 60} minutes"
     )
-    now = await rows.by_id(db, work, row["id"])
+    now = await rows.by_id(db, alarm_job, row["id"])
     for url in now["parameters"]["urls"] if now else ():
         await alarms.record_failure(db, service, row["subject_id"], url, message)
 
@@ -137,7 +137,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
         return
-    within = action.inside(url)
+    within = action.internal_action(url)
     if within is not None:
         await _signal(service, row, within, payload)
         return
@@ -147,7 +147,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     except TimeoutError:
         raise Unavailable("NotHeard", "it took too long") from None
     log.info("alarm %s: webhook returned %s", row["subject_id"], status)
-    _judge(status)
+    _raise_for_status(status)
 
 
 async def _signal(service: Service, row: Row, within: action.InternalAction, payload: Any) -> None:
@@ -156,16 +156,16 @@ async def _signal(service: Service, row: Row, within: action.InternalAction, pay
     A `trust+` signal requires that the owner still has a role.
     """
     owner = row["project_id"], row["user_id"]
-    if within.by_right:
+    if within.as_owner:
         async with service.database.read() as db:
             roles = await service.roles_of(db, *owner)
         if not roles:
             raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
     status, _ = await service.apps.ask(service.context(*owner), "POST", within.path, payload)
-    _judge(status)
+    _raise_for_status(status)
 
 
-def _judge(status: int) -> None:
+def _raise_for_status(status: int) -> None:
     """Raise Unavailable for a retryable status, or Refused for another failure."""
     if status >= 500 or status in {408, 409, 429}:
         raise Unavailable("NotHeard", f"the answer is {status}")

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -23,7 +22,7 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 from stackd import abandon_adopt, custom_constraints, quota, restore, sources
-from stackd.admin_rights import givers, is_closed
+from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
 from stackd.api.lookup import find_stack, require_own_project, stack_owner
@@ -37,7 +36,15 @@ from stackd.api.stack_access import (
     visible_export,
 )
 from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
-from stackd.api.stack_routing import BODY_BYTES_MAX, BY_NAME, ONE, TOP, plainly, rule_of
+from stackd.api.stack_routing import (
+    BODY_BYTES_MAX,
+    BY_NAME,
+    STACK_PATH,
+    STACKS_PATH,
+    limit_nesting,
+    rule_of,
+)
+from stackd.api.stack_validation import parse_tags, stored_definition, validate_stack
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     StackFault,
@@ -54,14 +61,12 @@ from stackd.template.definition import (
 from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
-from stackd.validation.nested import check_all
-from stackd.validation.outline import NOBODY, ResourceBudget, outline
+from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
-T = TypeVar("T")
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
-GIVEN = ObjectSchema(
+REQUEST_BODY = ObjectSchema(
     {
         "stack_name": text(1, 255),
         "timeout_mins": nullable(integer(1, TIMEOUT_MIN_MAX)),
@@ -76,13 +81,13 @@ SOURCES = {
     "environment",
     "environment_files",
 }
-NOTHING = stacks.Outputs({}, {})
+NO_OUTPUTS = stacks.Outputs({}, {})
 
 
 class _Change(NamedTuple):
     """Result of an update request: the definition to store and the stack's exports."""
 
-    wanted: Row
+    definition: Row
     exported: dict[str, Any]
 
 
@@ -97,49 +102,53 @@ class Stacks:
         """Return the stack routes."""
 
         def route(method: str, path: str, rule: str, handler: Any, success: int = 200) -> Route:
-            body = GIVEN if method in {"POST", "PUT", "PATCH"} else None
+            body = REQUEST_BODY if method in {"POST", "PUT", "PATCH"} else None
             return Route(
                 method,
                 path,
                 f"stacks:{rule}",
-                plainly(handler),
+                limit_nesting(handler),
                 success,
                 body,
                 body_bytes_max=BODY_BYTES_MAX,
             )
 
         looked_up = [
-            Route(method, f"{TOP}/{{stack_name}}{more}", rule_of(method), self.lead, 302)
+            Route(
+                method, f"{STACKS_PATH}/{{stack_name}}{more}", rule_of(method), self.redirect, 302
+            )
             for more, methods in BY_NAME.items()
             for method in methods.split()
         ]
         return [
-            route("GET", TOP, "index", self.index),
-            route("POST", TOP, "create", self.create, 201),
-            route("GET", f"{TOP}/detail", "detail", self.index),
-            route("POST", f"{TOP}/preview", "preview", self.preview),
+            route("GET", STACKS_PATH, "index", self.index),
+            route("POST", STACKS_PATH, "create", self.create, 201),
+            route("GET", f"{STACKS_PATH}/detail", "detail", self.index),
+            route("POST", f"{STACKS_PATH}/preview", "preview", self.preview),
             *looked_up,
-            route("GET", ONE, "show", self.show),
-            route("PUT", ONE, "update", self.update, 202),
-            route("PATCH", ONE, "update_patch", self.update, 202),
-            route("PUT", f"{ONE}/preview", "preview_update", self.preview_update),
-            route("PATCH", f"{ONE}/preview", "preview_update", self.preview_update),
-            route("DELETE", ONE, "delete", self.delete, 204),
-            route("DELETE", f"{ONE}/abandon", "abandon", self.abandon),
-            route("GET", f"{ONE}/export", "export", self.export),
-            route("GET", f"{ONE}/template", "template", self.template),
-            route("GET", f"{ONE}/environment", "environment", self.environment),
-            route("GET", f"{ONE}/files", "files", self.files),
-            route("GET", f"{ONE}/outputs", "list_outputs", self.outputs),
-            route("GET", f"{ONE}/outputs/{{output_key}}", "show_output", self.output),
+            route("GET", STACK_PATH, "show", self.show),
+            route("PUT", STACK_PATH, "update", self.update, 202),
+            route("PATCH", STACK_PATH, "update_patch", self.update, 202),
+            route("PUT", f"{STACK_PATH}/preview", "preview_update", self.preview_update),
+            route("PATCH", f"{STACK_PATH}/preview", "preview_update", self.preview_update),
+            route("DELETE", STACK_PATH, "delete", self.delete, 204),
+            route("DELETE", f"{STACK_PATH}/abandon", "abandon", self.abandon),
+            route("GET", f"{STACK_PATH}/export", "export", self.export),
+            route("GET", f"{STACK_PATH}/template", "template", self.template),
+            route("GET", f"{STACK_PATH}/environment", "environment", self.environment),
+            route("GET", f"{STACK_PATH}/files", "files", self.files),
+            route("GET", f"{STACK_PATH}/outputs", "list_outputs", self.outputs),
+            route("GET", f"{STACK_PATH}/outputs/{{output_key}}", "show_output", self.output),
         ]
 
-    async def lead(self, call: ApiRequest) -> ApiResponse:
+    async def redirect(self, call: ApiRequest) -> ApiResponse:
         """Redirect to the same path with the stack ID added."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
         parts = {name: quote(value, safe="") for name, value in call.variables.items()}
-        more = call.route.path.removeprefix(f"{TOP}/{{stack_name}}").strip("/").format(**parts)
+        more = (
+            call.route.path.removeprefix(f"{STACKS_PATH}/{{stack_name}}").strip("/").format(**parts)
+        )
         query = f"?{call.request.query}" if call.request.query else ""
         where = view.url(call, row, *([more] if more else [])) + query
         return ApiResponse(None, 302, (("Location", where),))
@@ -155,7 +164,7 @@ class Stacks:
             candidates = await rows.fetch_all(db, statement.order_by(*list_order(call)))
             names = [row["id"] for row in candidates if has_tags(call, row)]
             page = list_page(call, names)
-            page_statement = view.BRIEF.where(table.c.id.in_(page))
+            page_statement = view.SELECT_SUMMARY.where(table.c.id.in_(page))
             rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
         response: dict[str, Any] = {
             "stacks": [view.render_summary(call, rows_by_id[name]) for name in page]
@@ -165,10 +174,12 @@ class Stacks:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Validate and store a new stack, then start creating or adopting it."""
         try:
-            body, adopted_resources = await self._offload(abandon_adopt.received, call.body)
+            body, adopted_resources = await self._service.offload(
+                abandon_adopt.merge_adopt_data, call.body
+            )
         except TemplateFault as error:
             raise invalid(error) from None
-        row, _ = await self._asked(call, body)
+        row, _ = await self._new_stack(call, body)
         if call.body.get("adopt_stack_data"):
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
@@ -178,10 +189,7 @@ class Stacks:
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
-    async def _offload(self, work: Callable[..., T], *arguments: Any) -> T:
-        return await self._service.offload(work, *arguments)
-
-    async def _wanted(
+    async def _requested_definition(
         self, call: ApiRequest, body: Row, former: StackDefinition | None = None
     ) -> StackDefinition:
         """Build the stack definition from a request, including the available imports.
@@ -199,9 +207,9 @@ class Stacks:
         parts += [()] if is_fetched else []
         # The CloudFormation API passes on the administrators that supplied the input.
         if "admins" in body:
-            parts.append(body["admins"])
-        admins = givers(call.identity, call.variables["project_id"], *parts)
-        hiders = givers(call.identity, call.variables["project_id"])
+            parts.append(body["admins"] or ())
+        admins = contributing_admins(call.identity, call.variables["project_id"], *parts)
+        hiders = contributing_admins(call.identity, call.variables["project_id"])
         # The author of a change set supplied its values.
         hiders = hiders or tuple(body.get("hiders") or ())
         if former is not None:
@@ -209,18 +217,22 @@ class Stacks:
             definition = msgspec.structs.replace(definition, secrets=former.secrets)
         return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
 
-    async def _noted(
+    async def _definition_to_store(
         self, call: ApiRequest, definition: StackDefinition, design: ResolvedTemplate
     ) -> Row:
         """Return the definition to store. Authors of imported values count as contributors."""
-        stored: Row = await self._offload(noted, definition, design)
+        stored: Row = await self._service.offload(stored_definition, definition, design)
         if stored["admins"] and stored["imports"]:
             project_id = call.variables["project_id"]
-            parts = await exports.givers_of(self._service, project_id, list(stored["imports"]))
-            stored["admins"] = givers(call.identity, project_id, stored["admins"], *parts)
+            parts = await exports.contributors_of(
+                self._service, project_id, list(stored["imports"])
+            )
+            stored["admins"] = contributing_admins(
+                call.identity, project_id, stored["admins"], *parts
+            )
         return stored
 
-    async def _asked(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
+    async def _new_stack(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
         check_rights(call)
@@ -240,71 +252,78 @@ class Stacks:
             user_name=identity.user_name,
             timeout_min=body.get("timeout_mins"),
             disable_rollback=body.get("disable_rollback", True) is not False,
-            tags=_tags(body.get("tags")),
+            tags=parse_tags(body.get("tags")),
         )
         try:
-            definition = await self._wanted(call, body)
-            row["wanted"] = msgspec.to_builtins(definition)
-            design = await self._offload(checked, self._service, row)
+            definition = await self._requested_definition(call, body)
+            row["definition"] = msgspec.to_builtins(definition)
+            design = await self._service.offload(validate_stack, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), design
             )
-            row["wanted"] = await self._noted(call, definition, design)
+            row["definition"] = await self._definition_to_store(call, definition, design)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, design
 
     async def preview(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack and resources that a create request would produce."""
-        row, design = await self._asked(call, call.body)
+        row, design = await self._new_stack(call, call.body)
         try:
-            resource_previews = await self._offload(outline, self._service, row, design)
+            resource_previews = await self._service.offload(outline, self._service, row, design)
         except TemplateFault as error:
             raise invalid(error) from None
-        document = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
-        secrets = await self._offload(secrets_of, stacks.load_definition(row["wanted"]))
-        resource_previews = await self._offload(
-            view.masked, {"wanted": {"secrets": secrets}}, resource_previews
+        document = await self._service.offload(
+            view.render_stack, call, {**row, "id": PLACEHOLDER_ID}, design, NO_OUTPUTS
+        )
+        secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
+        resource_previews = await self._service.offload(
+            view.masked, {"definition": {"secrets": secrets}}, resource_previews
         )
         return {"stack": {**document, "resources": resource_previews}}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a stack with its parameters and outputs."""
-        row, is_withheld = await self._given(call)
-        design = await self._offload(view.designed, row)
-        stack_outputs = NOTHING
+        row, is_withheld = await self._load_for_caller(call)
+        design = await self._service.offload(view.resolve_or_none, row)
+        stack_outputs = NO_OUTPUTS
         if design is not None and not row["deleted_us"]:
             stack_outputs = await self._outputs(call, row, design)
-        document = await self._offload(view.full, call, row, design, stack_outputs)
+        document = await self._service.offload(view.render_stack, call, row, design, stack_outputs)
         if is_withheld and design is not None:
-            document["parameters"] |= hidden_parameters.withheld(design.parameters)
+            document["parameters"] |= hidden_parameters.mask_values(design.parameters)
         return {"stack": document}
 
-    async def _changed(self, call: ApiRequest, row: Row, resource_rows: list[Row]) -> _Change:
+    async def _requested_change(
+        self, call: ApiRequest, row: Row, resource_rows: list[Row]
+    ) -> _Change:
         """Validate an update request and return the resulting change. Raises Fault 400."""
-        stacks.check_outermost(row)
+        stacks.require_root_stack(row)
         body = call.body
-        stored = row["wanted"]
-        if SOURCES & body.keys() and is_closed(stored, call.identity, row["project_id"]):
+        stored = row["definition"]
+        if SOURCES & body.keys() and hides_values_from(stored, call.identity, row["project_id"]):
             # A member's template could output the hidden values.
-            stored = await self._offload(
-                view.masked, row, await self._offload(hidden_parameters.lent, stored)
+            stored = await self._service.offload(
+                view.masked,
+                row,
+                await self._service.offload(hidden_parameters.definition_for_member, stored),
             )
         former = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
-            requested = await self._wanted(call, body, former if patch else None)
+            requested = await self._requested_definition(call, body, former if patch else None)
             is_same = all(
-                getattr(requested, part) == getattr(former, part) for part in abandon_adopt.PARTS
+                getattr(requested, part) == getattr(former, part)
+                for part in abandon_adopt.DEFINITION_FIELDS
             )
             # An update that changes nothing else resumes a failed restore.
-            left = row["wanted"] if patch and is_same else restore.stopped(row["wanted"])
-            requested = msgspec.structs.replace(requested, restoring=restore.of(left))
-            updated_row = {**row, "wanted": msgspec.to_builtins(requested)}
-            design = await self._offload(checked, self._service, updated_row)
-            if (before := await self._offload(view.designed, row)) is not None:
+            left = row["definition"] if patch and is_same else restore.stopped(row["definition"])
+            requested = msgspec.structs.replace(requested, restoring=restore.order_of(left))
+            updated_row = {**row, "definition": msgspec.to_builtins(requested)}
+            design = await self._service.offload(validate_stack, self._service, updated_row)
+            if (before := await self._service.offload(view.resolve_or_none, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
             task = ResourceContext(
                 self._service,
@@ -315,11 +334,11 @@ class Stacks:
             await custom_constraints.check(task, design, before.parameters if before else None)
             design.reset_budget(design.evaluate)
             # Called only to raise on unsupported changes.
-            await self._offload(preview.changes, design, resource_rows)
-            exported = await self._offload(design.exported)
-            return _Change(await self._noted(call, requested, design), exported)
+            await self._service.offload(preview.changes, design, resource_rows)
+            exported = await self._service.offload(design.exported)
+            return _Change(await self._definition_to_store(call, requested, design), exported)
         except TemplateFault as error:
-            raise await self._offload(masked_error, call, row, error) from None
+            raise await self._service.offload(masked_error, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """Return the effect of an update on each resource.
@@ -333,23 +352,30 @@ class Stacks:
             row = await find_stack(db, call)
             resource_rows = await stacks.resources_of(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
-            is_withheld = await hidden_parameters.withholds(db, call, row)
+            is_withheld = await hidden_parameters.must_withhold(db, call, row)
         if row["deleted_us"]:
-            raise stacks.absent(row["id"])
-        change = await self._changed(call, row, resource_rows)
+            raise stacks.not_found(row["id"])
+        change = await self._requested_change(call, row, resource_rows)
         try:
-            updated_row = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
+            updated_row = {
+                **row,
+                **owner_columns,
+                "action": stacks.UPDATE,
+                "definition": change.definition,
+            }
             top_level, *within = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
-            raise await self._offload(masked_error, call, row, error) from None
-        resource_changes = await self._offload(view.changes, *top_level)
+            raise await self._service.offload(masked_error, call, row, error) from None
+        resource_changes = await self._service.offload(view.changes, *top_level)
         for inner, changes in within if call.query.flag("show_nested") else ():
             location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-            for change_type, entries in (await self._offload(view.changes, inner, changes)).items():
+            for change_type, entries in (
+                await self._service.offload(view.changes, inner, changes)
+            ).items():
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
             if "properties" in entry:
-                entry["properties"] = hidden_parameters.withheld(entry["properties"])
+                entry["properties"] = hidden_parameters.mask_values(entry["properties"])
         return {"resource_changes": resource_changes}
 
     async def update(self, call: ApiRequest) -> ApiResponse:
@@ -360,17 +386,26 @@ class Stacks:
             check_change(row)
             resource_rows = await stacks.resources_of(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
-        change = await self._changed(call, row, resource_rows)
+        change = await self._requested_change(call, row, resource_rows)
         try:
-            updated = {**row, **owner_columns, "action": stacks.UPDATE, "wanted": change.wanted}
+            updated = {
+                **row,
+                **owner_columns,
+                "action": stacks.UPDATE,
+                "definition": change.definition,
+            }
             await check_update_supported(self._service, updated)
         except TemplateFault as error:
-            raise await self._offload(masked_error, call, row, error) from None
+            raise await self._service.offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
             is_changed = check_change(row)
-            former = row["former"] if is_changed and row["former"] else row["wanted"]
-            is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
+            former = (
+                row["previous_definition"]
+                if is_changed and row["previous_definition"]
+                else row["definition"]
+            )
+            is_other = restore.order_of(row["definition"]) != restore.order_of(before["definition"])
             if row["revision"] != before["revision"] or is_other:
                 raise StackFault(
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
@@ -381,22 +416,22 @@ class Stacks:
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
-                "wanted": change.wanted,
-                "former": None if is_new else restore.stopped(former),
+                "definition": change.definition,
+                "previous_definition": None if is_new else restore.stopped(former),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",
                 "revision": row["revision"] + 1,
                 "updated_us": now_us,
-                "begun_us": now_us,
+                "started_us": now_us,
             }
             if "tags" in body:
-                columns["tags"] = _tags(body["tags"])
+                columns["tags"] = parse_tags(body["tags"])
             if body.get("timeout_mins"):
                 columns["timeout_min"] = body["timeout_mins"]
             if body.get("disable_rollback") is not None:
                 columns["disable_rollback"] = body["disable_rollback"]
-            grown_bytes = quota.size_of(change.wanted) - row["brief"].get("bytes", 0)
+            grown_bytes = quota.size_of(change.definition) - row["summary"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
             await change_owner(self._service, db, call, row)
@@ -411,7 +446,7 @@ class Stacks:
         async with self._database.write() as db:
             row = await find_stack(db, call)
             if row["deleted_us"]:
-                raise stacks.absent(row["id"])
+                raise stacks.not_found(row["id"])
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
                 return
             await exports.check_free(db, row)
@@ -420,9 +455,9 @@ class Stacks:
                 "status": stacks.IN_PROGRESS,
                 "reason": "Stack DELETE started",
             }
-            columns |= {"begun_us": self._service.now_us(), "revision": row["revision"] + 1}
-            removers = givers(call.identity, row["project_id"])
-            columns["wanted"] = {**row["wanted"], "removers": removers}
+            columns |= {"started_us": self._service.now_us(), "revision": row["revision"] + 1}
+            removers = contributing_admins(call.identity, row["project_id"])
+            columns["definition"] = {**row["definition"], "removers": removers}
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
                 await snapshots.end(
@@ -439,9 +474,9 @@ class Stacks:
             row = await find_stack(db, call)
             exported = await abandon_adopt.export_stack(db, row)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        exported = await self._offload(visible_export, call, row, exported)
+        exported = await self._service.offload(visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
-        return exported | {part: hidden_parameters.withheld(exported[part]) for part in parts}
+        return exported | {part: hidden_parameters.mask_values(exported[part]) for part in parts}
 
     async def abandon(self, call: ApiRequest) -> Row:
         """Export the stack and delete it, leaving its physical resources in place."""
@@ -455,14 +490,14 @@ class Stacks:
             await exports.check_free(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
-        return await self._offload(visible_export, call, row, exported)
+        return await self._service.offload(visible_export, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
         """Return the stack's template."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
             raw_template = await hidden_parameters.template(db, call, row)
-        return await self._offload(view.masked, row, raw_template)
+        return await self._service.offload(view.masked, row, raw_template)
 
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack's environment with hidden values masked.
@@ -470,34 +505,36 @@ class Stacks:
         Read-only callers get no defaults for nested stacks, because those stacks may declare them
         hidden.
         """
-        row, is_withheld = await self._given(call)
-        document = dict(row["wanted"]["environment"])
-        design = await self._offload(view.designed, row)
+        row, is_withheld = await self._load_for_caller(call)
+        document = dict(row["definition"]["environment"])
+        design = await self._service.offload(view.resolve_or_none, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if design is not None and not is_withheld:
             others = (
-                hidden - design.parameters.keys() if hidden_parameters.only_reads(call) else set()
+                hidden - design.parameters.keys() if hidden_parameters.is_read_only(call) else set()
             )
-            if is_closed(row["wanted"], call.identity, row["project_id"]):
+            if hides_values_from(row["definition"], call.identity, row["project_id"]):
                 others = {
                     *others,
-                    *await self._offload(hidden_parameters.hidden_within, row["wanted"]),
+                    *await self._service.offload(
+                        hidden_parameters.nested_hidden_defaults, row["definition"]
+                    ),
                 }
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
             document[part] = {
                 name: HIDDEN if name in hidden else value for name, value in document[part].items()
             }
-        return {"event_sinks": [], **await self._offload(view.masked, row, document)}
+        return {"event_sinks": [], **await self._service.offload(view.masked, row, document)}
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
-        files = dict((await self._row(call))["wanted"]["files"])
-        if hidden_parameters.only_reads(call):
-            return await self._offload(hidden_parameters.files_without_defaults, files)
+        files = dict((await self._row(call))["definition"]["files"])
+        if hidden_parameters.is_read_only(call):
+            return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
 
-    async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
+    async def _load_for_caller(self, call: ApiRequest) -> tuple[Row, bool]:
         """Return the stack and whether its inputs must be withheld from the caller."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
@@ -507,25 +544,27 @@ class Stacks:
         async with self._database.read() as db:
             return await find_stack(db, call)
 
-    async def _told(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
+    async def _load_outputs(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
-        design = await self._offload(stacks.design_of, row)
+        design = await self._service.offload(stacks.resolve_template, row)
         return design, await self._outputs(call, row, design)
 
     async def _outputs(
         self, call: ApiRequest, row: Row, design: ResolvedTemplate
     ) -> stacks.Outputs:
         if not design.template.outputs:
-            return NOTHING
+            return NO_OUTPUTS
         async with self._database.read() as db:
             resource_rows = await stacks.resources_of(db, row["id"])
         resource_rows = await with_consoles(self._service, call, design, resource_rows)
-        stack_outputs = await self._offload(stacks.outputs_of, design, resource_rows)
-        if hidden_parameters.only_reads(call) or is_closed(
-            row["wanted"], call.identity, row["project_id"]
+        stack_outputs = await self._service.offload(stacks.outputs_of, design, resource_rows)
+        if hidden_parameters.is_read_only(call) or hides_values_from(
+            row["definition"], call.identity, row["project_id"]
         ):
             # A nested template's author cannot know which values the parent stack hides.
-            values = await self._offload(view.masked, row, list(stack_outputs.values.values()))
+            values = await self._service.offload(
+                view.masked, row, list(stack_outputs.values.values())
+            )
             return stack_outputs._replace(
                 values=dict(zip(stack_outputs.values, values, strict=True))
             )
@@ -533,46 +572,19 @@ class Stacks:
 
     async def outputs(self, call: ApiRequest) -> dict[str, Any]:
         """List the names and descriptions of the stack's outputs."""
-        design, _ = await self._told(call)
+        design, _ = await self._load_outputs(call)
         declared = design.template.outputs.values()
         return {
             "outputs": [
-                {"output_key": output.name, "description": view.about(output)}
+                {"output_key": output.name, "description": view.output_description(output)}
                 for output in declared
             ]
         }
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
         """Return one output of the stack."""
-        design, stack_outputs = await self._told(call)
+        design, stack_outputs = await self._load_outputs(call)
         name = call.variables["output_key"]
         if name not in stack_outputs.values:
             raise StackFault(404, "NotFound", f"Specified output key {name[:255]} not found.")
         return {"output": view.output(design, name, stack_outputs)}
-
-
-def noted(definition: StackDefinition, design: ResolvedTemplate) -> Row:
-    """Return the definition to store, with only the imports that the template uses."""
-    for name in design.template.outputs:
-        design.output(name)
-    imports = {name: definition.imports[name] for name in sorted(design.imported_names)}
-    stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
-    return stored
-
-
-def checked(service: Service, row: Row) -> ResolvedTemplate:
-    """Resolve a stack's template and validate all resources. Raises TemplateFault."""
-    design = stacks.design_of(row)
-    check_all(service, row, design)
-    return design
-
-
-def _tags(value: Any) -> list[str]:
-    tags = value.split(",") if isinstance(value, str) else value or []
-    if not isinstance(tags, list) or any(
-        not isinstance(tag, str) or len(tag) > 80 or "," in tag for tag in tags
-    ):
-        raise bad_request(
-            "Invalid tags: each tag must be a string of at most 80 characters without a comma."
-        )
-    return [tag for tag in tags if tag]

@@ -15,11 +15,11 @@ from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import Nested
-from stackd.resources.registry import kind_of
+from stackd.resources.registry import resource_type_of
 from stackd.service import Service
 from stackd.template import masking
 from stackd.template.definition import ResolvedTemplate
@@ -36,7 +36,7 @@ async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
-    of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
+    of_keys = resources.c.resolved_type == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
     async with service.database.read() as db:
         key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
     keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
@@ -67,8 +67,8 @@ def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
 
 def masked(row: Row, value: Any) -> Any:
     """Mask the values that a parent stack hides. This can be slow for large templates."""
-    secrets = row["wanted"].get("secrets")
-    return masking.masked(value, masking.Texts(secrets)) if secrets else value
+    secrets = row["definition"].get("secrets")
+    return masking.masked(value, masking.SecretMatcher(secrets)) if secrets else value
 
 
 def changes(row: Row, preview: Changes) -> Changes:
@@ -84,8 +84,12 @@ def changes(row: Row, preview: Changes) -> Changes:
     }
 
 
-BRIEF = sa.select(  # All stack columns except the definitions, which can be megabytes.
-    *(column for column in stacks.TABLE.c if column.name not in {"wanted", "former"})
+SELECT_SUMMARY = sa.select(  # All stack columns except the definitions, which can be megabytes.
+    *(
+        column
+        for column in stacks.TABLE.c
+        if column.name not in {"definition", "previous_definition"}
+    )
 )
 
 
@@ -97,7 +101,7 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
         **project_field,
         "links": links(call, row),
         "stack_name": row["name"],
-        "description": row["brief"]["description"],
+        "description": row["summary"]["description"],
         "creation_time": time_text(row["created_us"]),
         "updated_time": time_text(row["updated_us"]),
         "deletion_time": time_text(row["deleted_us"]),
@@ -110,7 +114,7 @@ def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def about(declared: Output) -> str:
+def output_description(declared: Output) -> str:
     """Return an output's description, or Heat's default text."""
     return declared.description or "No description given"
 
@@ -119,18 +123,18 @@ def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict
     """Return one stack output with its value and any evaluation error."""
     document = {
         "output_key": name,
-        "description": about(design.template.outputs[name]),
+        "description": output_description(design.template.outputs[name]),
         "output_value": outputs.values.get(name),
     }
     error = outputs.failures.get(name)
     return document if error is None else {**document, "output_error": error}
 
 
-def full(
+def render_stack(
     call: ApiRequest, row: Row, design: ResolvedTemplate | None, outputs: stacks.Outputs
 ) -> dict[str, Any]:
     """Return a stack's details, including its parameters and outputs."""
-    parameters = dict(stacks.facts_of(row))
+    parameters = dict(stacks.pseudo_parameters(row))
     output_documents = []
     if design is not None:
         hidden = hidden_in(design)
@@ -147,7 +151,7 @@ def full(
         output_documents = [output(design, name, outputs) for name in design.template.outputs]
     description = "" if design is None else design.template.description
     return {
-        **render_summary(call, {**row, "brief": {"description": description}}),
+        **render_summary(call, {**row, "summary": {"description": description}}),
         "parameters": parameters,
         "outputs": output_documents,
         "template_description": description or "No description",
@@ -187,7 +191,9 @@ def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) ->
             {"href": url(call, owner), "rel": "stack"},
         ],
     }
-    if row["physical_id"] and isinstance(kind_of(row["kind"], row["name"]), Nested):
+    if row["physical_id"] and isinstance(
+        resource_type_of(row["resolved_type"], row["name"]), Nested
+    ):
         inner = {
             **owner,
             "name": physical_resource_name(owner["name"], row),
@@ -219,12 +225,9 @@ def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict
     }
 
 
-def designed(row: Row) -> ResolvedTemplate | None:
+def resolve_or_none(row: Row) -> ResolvedTemplate | None:
     """Return a stack's resolved template, or None if the template is invalid."""
     try:
-        return stacks.design_of(row)
-    except TemplateFault:
-        return None
-    except MALFORMED_VALUE_ERRORS as error:
-        reraise_programming_error(error)
+        return stacks.resolve_template(row)
+    except (TemplateFault, RecursionError):
         return None

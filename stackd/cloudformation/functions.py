@@ -15,16 +15,19 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.functions import replaced
-from stackd.template.hot import measure
+from stackd.template.functions import replace_all
+from stackd.template.hot import check_limits
 from stackd.template.resolver import (
-    NOTHING,
+    OMITTED,
     UNKNOWN,
     Function,
     Resolver,
     TemplateVersion,
     as_text,
     has_unknown,
+)
+from stackd.template.value_checks import (
+    as_integer,
 )
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
@@ -51,7 +54,7 @@ def ref(resolver: Resolver, raw: Any, location: str) -> Any:
     del location
     name, scope = str(raw), resolver.scope
     if name == NO_VALUE:
-        return NOTHING
+        return OMITTED
     return scope.parameter(name) if scope.has_parameter(name) else scope.reference(name)
 
 
@@ -108,7 +111,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
             value = (get_att if "." in name else ref)(resolver, name, location)
         if has_unknown(value):
             return UNKNOWN
-        pieces.append("" if value is NOTHING else text_of(value, location))
+        pieces.append("" if value is OMITTED else text_of(value, location))
         resolver.count(len(pieces[-1]), location)
     return "".join([*pieces, raw[at:]])
 
@@ -130,22 +133,22 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
         if collection and isinstance(collection, str):
             # Decode as the database does, which rejects NaN.
             collection = msgspec.json.decode(collection)
-            measure(collection, "JSON")
+            check_limits(collection, "JSON")
         if collection in (None, ""):
             return ""
         if isinstance(collection, dict):
             return collection.get(str(which), "")
-        if isinstance(collection, list):
+        if isinstance(collection, list) and isinstance(which, int | float | str):
             if (-len(collection) if is_heats else 0) <= int(which) < len(collection):
                 return collection[int(which)]
             if is_heats:
                 return ""
-    except (TypeError, ValueError, msgspec.DecodeError):
+    except (ValueError, msgspec.DecodeError):
         pass
     raise TemplateFault(f"there is no value at {which!r:.40}", location)
 
 
-def heats_select(resolver: Resolver, raw: Any, location: str) -> Any:
+def heat_select(resolver: Resolver, raw: Any, location: str) -> Any:
     """Select a list item or a map value, or an empty string if it is missing."""
     return select(resolver, raw, location, is_heats=True)
 
@@ -201,7 +204,8 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     try:
         network = ipaddress.ip_network(str(block))
-        subnet_count, host_bits = int(count), int(bits[0]) if bits else 8
+        subnet_count = as_integer(count, location)
+        host_bits = as_integer(bits[0], location) if bits else 8
         if not 1 <= subnet_count <= CIDRS_MAX:
             raise ValueError(f"the count must be 1 to {CIDRS_MAX}")
         candidates = network.subnets(new_prefix=network.max_prefixlen - host_bits)
@@ -217,7 +221,7 @@ def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
         raise TemplateFault("expected a condition and two values", location)
-    return resolver.value(raw[1 if resolver.holds(raw[0], location) else 2], location)
+    return resolver.value(raw[1 if resolver.evaluate_condition(raw[0], location) else 2], location)
 
 
 def replace(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -227,12 +231,14 @@ def replace(resolver: Resolver, raw: Any, location: str) -> Any:
     names, text = resolver.value(raw[0], location), resolver.text(raw[1], location)
     if has_unknown([names, text]):
         return UNKNOWN
+    if not isinstance(names, dict):
+        raise TemplateFault("expected a map of replacements and a string", location)
     values = {str(name): text_of(value, location) for name, value in names.items()}
     resolver.count(len(values) * len(text), location)
     resolver.count(
         sum(text.count(name) * len(value) for name, value in values.items() if name), location
     )
-    return replaced(text, values)
+    return replace_all(text, values)
 
 
 def members(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -242,6 +248,8 @@ def members(resolver: Resolver, raw: Any, location: str) -> Any:
     key, value, items = (resolver.value(argument, location) for argument in raw)
     if UNKNOWN in (key, value, items):
         return UNKNOWN
+    if not isinstance(items, list | dict | str):
+        raise TemplateFault("expected a list", location)
     entries: dict[str, dict[str, str]] = {}
     for item in items:
         name, _, item_value = str(item).partition("=")
@@ -284,7 +292,7 @@ def _conditions(raw: Any, location: str, most: int = 10) -> list[Any]:
     return raw
 
 
-def _not_built(name: str) -> Function:
+def _unsupported(name: str) -> Function:
     def refuse(resolver: Resolver, raw: Any, location: str) -> Any:
         del resolver, raw
         raise TemplateFault(f"the function {name} is not supported", location, kind="NotSupported")
@@ -309,21 +317,21 @@ FUNCTIONS: Mapping[str, Function] = {
     "Fn::Split": split,
     "Fn::Sub": substitute,
     **{
-        name: _not_built(name)
+        name: _unsupported(name)
         for name in ("Fn::ForEach", "Fn::Length", "Fn::ToJsonString", "Fn::Transform")
     },
 }
 CONDITIONS: Mapping[str, Function] = {
-    "Condition": lambda resolver, raw, location: resolver.holds(raw, location),
+    "Condition": lambda resolver, raw, location: resolver.evaluate_condition(raw, location),
     "Fn::Equals": equals,
     "Fn::Not": lambda resolver, raw, location: (
-        not resolver.holds(_conditions(raw, location, 1)[0], location)
+        not resolver.evaluate_condition(_conditions(raw, location, 1)[0], location)
     ),
     "Fn::And": lambda resolver, raw, location: all(
-        resolver.holds(condition, location) for condition in _conditions(raw, location)
+        resolver.evaluate_condition(condition, location) for condition in _conditions(raw, location)
     ),
     "Fn::Or": lambda resolver, raw, location: any(
-        resolver.holds(condition, location) for condition in _conditions(raw, location)
+        resolver.evaluate_condition(condition, location) for condition in _conditions(raw, location)
     ),
 }
 
@@ -361,4 +369,4 @@ def is_missing(name: str) -> bool:
     return str(name).startswith("Fn::") and name not in FUNCTIONS
 
 
-DIALECT = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)
+TEMPLATE_VERSION = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)

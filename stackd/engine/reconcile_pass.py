@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -18,12 +18,15 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.stacks import FAILED, RESOURCES
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import (
+    PROGRAMMING_ERRORS,
+    TemplateFault,
+    report_internal_error,
+)
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.template.definition import without_secrets
 
-T = TypeVar("T")
 log = logging.getLogger("ringstack.stacks")
 
 TIMEOUT_MIN = 60
@@ -34,8 +37,10 @@ OWNER_HAS_NO_ROLE = (
     "The stack owner no longer has a role in this project. Update or delete the stack as a "
     "project member to take ownership."
 )
-ASKED = ("revision", "action", "status")
-STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
+STATE_COLUMNS = ("revision", "action", "status")
+STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
+    stacks.TABLE.c.id == sa.bindparam("stack_id")
+)
 
 
 class Superseded(Exception):
@@ -46,33 +51,31 @@ class ReconcilePass:
     """Base class of all reconcile passes. Subclasses implement `act`."""
 
     def __init__(self, service: Service, stack: Row) -> None:
-        self._service, self._stack = service, stack
-        self._done = False
+        self.service, self.stack = service, stack
+        self.made_progress = False
         self._until_us = service.now_us() + TIME_SLICE_US
 
-    async def at_all(self) -> bool:
+    async def run_once(self) -> bool:
         """Run the pass and return True if it made progress."""
-        owner = self._stack["project_id"], self._stack["user_id"]
-        async with self._service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, self._stack["id"])
-            roles = await self._service.roles_of(db, *owner)
+        owner = self.stack["project_id"], self.stack["user_id"]
+        async with self.service.database.read() as db:
+            resource_rows = await stacks.resources_of(db, self.stack["id"])
+            roles = await self.service.roles_of(db, *owner)
         try:
             if not roles:
                 await self._set_stack_status(FAILED, OWNER_HAS_NO_ROLE)
-                return self._done
+                return self.made_progress
             try:
                 await self.act(resource_rows)
             # An older release may have accepted this template.
             except TemplateFault as error:
-                secrets = self._stack["wanted"].get("secrets") or ()
+                secrets = self.stack["definition"].get("secrets") or ()
                 await self.abort(without_secrets(error.message, secrets))
-            except MALFORMED_VALUE_ERRORS as error:
-                reraise_programming_error(error)
-                log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
-                await self.abort(f"its template is malformed ({type(error).__name__})")
+            except PROGRAMMING_ERRORS as error:
+                await self.abort(report_internal_error(error, self.stack["id"]))
         except Superseded:
             return True
-        return self._done
+        return self.made_progress
 
     async def abort(self, reason: str) -> None:
         """Fail the stack, because no later pass could make progress."""
@@ -89,9 +92,9 @@ class ReconcilePass:
         Raises:
             Superseded: The stack's revision, action or status has changed since the pass began.
         """
-        async with self._service.database.together() as db:
-            now = await rows.fetch_one(db, STATE, {"stack_id": self._stack["id"]})
-            if now != {name: self._stack[name] for name in ASKED}:
+        async with self.service.database.together() as db:
+            now = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
+            if now != {name: self.stack[name] for name in STATE_COLUMNS}:
                 raise Superseded
             yield db
 
@@ -102,30 +105,27 @@ class ReconcilePass:
             Superseded: The resource's revision, action or status has changed.
         """
         now = await rows.by_id(db, RESOURCES, row["id"])
-        if now is None or any(now[name] != row[name] for name in ASKED):
+        if now is None or any(now[name] != row[name] for name in STATE_COLUMNS):
             raise Superseded
         return now
 
-    async def offload(self, work: Callable[..., T], *arguments: Any) -> T:
-        """Run template processing off the event loop, because it can take seconds."""
-        return await self._service.offload(work, *arguments)
-
-    def _task(self, row: Row) -> ResourceContext:
-        return ResourceContext(self._service, self._stack, row, row["properties"])
+    def context_for(self, row: Row) -> ResourceContext:
+        """Return the context in which a resource type acts on the stored resource `row`."""
+        return ResourceContext(self.service, self.stack, row, row["properties"])
 
     def _time_slice_expired(self) -> bool:
         """Return True if this pass has made progress and used its time slice."""
-        return self._done and self._service.now_us() > self._until_us
+        return self.made_progress and self.service.now_us() > self._until_us
 
     def _timed_out(self) -> bool:
-        minutes = self._stack["timeout_min"] or TIMEOUT_MIN
-        return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
+        minutes = self.stack["timeout_min"] or TIMEOUT_MIN
+        return bool(self.service.now_us() > self.stack["started_us"] + minutes * 60_000_000)
 
-    async def _set_resource_status(self, row: Row, **columns: Any) -> None:
+    async def set_resource_status(self, row: Row, **columns: Any) -> None:
         """Record the result of a resource operation, masking hidden values in the reason."""
         if "reason" in columns:
-            columns["reason"] = await self.offload(
-                stacks.without_hidden, self._stack, columns["reason"]
+            columns["reason"] = await self.service.offload(
+                stacks.without_hidden, self.stack, columns["reason"]
             )
         async with self.writing() as db:
             await self._record(db, row, **columns)
@@ -136,19 +136,19 @@ class ReconcilePass:
         """Record a result in an open transaction. `more` is merged into the resource data."""
         if more:
             columns["data"] = {**(await self.current(db, row))["data"], **more}
-        columns["updated_us"] = self._service.now_us()
+        columns["updated_us"] = self.service.now_us()
         row |= columns
         await rows.update(db, RESOURCES, row["id"], columns)
-        await stacks.note(db, self._service, self._stack, row)
-        self._done = True
+        await stacks.record_event(db, self.service, self.stack, row)
+        self.made_progress = True
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """Set the stack's status and reason at the end of an operation."""
         async with self.writing() as db:
             await stacks.change(
-                db, self._service, self._stack, status=status, reason=reason, **columns
+                db, self.service, self.stack, status=status, reason=reason, **columns
             )
-        self._done = True
+        self.made_progress = True
 
 
 def failure(action: str, row: Row, reason: str) -> str:

@@ -16,13 +16,13 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd import restore
 from stackd.db import stacks
-from stackd.db.stacks import DELETE, PAST, RESOURCES
+from stackd.db.stacks import DELETE, REPLACED_EARLIER, RESOURCES
 from stackd.resources import references
 from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, kind_of, plan_update
-from stackd.resources.rest_resource import ApiKind
+from stackd.resources.registry import is_broken, plan_update, resource_type_of
+from stackd.resources.rest_resource import RestResource
 
-# Key in a root stack's `former` definition: the revision that can no longer be rolled back.
+# Key in a root stack's `previous_definition`: the revision that can no longer be rolled back.
 COMMITTED = "committed_revision"
 
 
@@ -38,9 +38,9 @@ async def health_problem(task: ResourceContext) -> str:
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
     """
-    kind = kind_of(task.row["kind"], task.row["name"])
+    kind = resource_type_of(task.row["resolved_type"], task.row["name"])
     try:
-        if isinstance(kind, ApiKind):
+        if isinstance(kind, RestResource):
             await kind.check(task)
         else:
             await kind.live_properties(task)
@@ -61,13 +61,13 @@ async def find_reusable(
 
     Args:
         retired: Tasks for the retired resources with the requested name, oldest first.
-        requested: A resource row with the requested `kind` and `properties`.
+        requested: A resource row with the requested `resolved_type` and `properties`.
         restored: The entry for this resource in a snapshot that is being restored, or {}.
         exact: Whether to skip the resources that need an in-place update.
     """
-    if restore.HELD in restored:  # The contents must come from the snapshot.
+    if restore.SNAPSHOT_KEY in restored:  # The contents must come from the snapshot.
         return None
-    target, properties = requested["kind"], requested["properties"]
+    target, properties = requested["resolved_type"], requested["properties"]
     matches: list[tuple[bool, ResourceContext]] = []
     for task in retired:
         if task.row["action"] == DELETE and not task.data.get(stacks.UNTOUCHED):
@@ -85,7 +85,7 @@ async def find_reusable(
 async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
     """Make `retired` the current resource of its name, and retire `current`."""
     data = dict(retired["data"])
-    is_rollback_target = not data.pop(PAST, False)
+    is_rollback_target = not data.pop(REPLACED_EARLIER, False)
     await rows.update(db, RESOURCES, retired["id"], {"replaced": False, "data": data})
     if current is None:
         return
@@ -93,7 +93,7 @@ async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
         await rows.delete(db, RESOURCES, RESOURCES.c.id == current["id"])
         return
     # If the update began with `retired`, a rollback must not exchange the two again.
-    data = {**current["data"], PAST: True} if is_rollback_target else current["data"]
+    data = {**current["data"], REPLACED_EARLIER: True} if is_rollback_target else current["data"]
     await rows.update(db, RESOURCES, current["id"], {"replaced": True, "data": data})
 
 
@@ -112,10 +112,10 @@ async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
     return pending
 
 
-async def forget_former_needs(db: Connection, row_id: str) -> None:
+async def drop_retired_dependencies(db: Connection, row_id: str) -> None:
     """Drop the extra dependencies of a nested stack whose retired resources are deleted."""
     row = await rows.by_id(db, RESOURCES, row_id)
-    if row is not None and row["data"].pop(stacks.FORMER_NEEDS, None):
+    if row is not None and row["data"].pop(stacks.RETIRED_DEPENDENCIES, None):
         await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
 
 
@@ -127,13 +127,13 @@ def survives_rollback(root: Row, resource: Row) -> bool:
     """
     if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
         return False
-    is_older = resource["created_us"] < root["wanted"].get(stacks.ROLLBACK_POINT_US, 0)
+    is_older = resource["created_us"] < root["definition"].get(stacks.ROLLBACK_POINT_US, 0)
     return is_older and resource["physical_id"] is not None and not is_broken(resource)
 
 
 def is_committed(stack: Row) -> bool:
     """Return True if the update in progress has begun to delete the resources that it retired."""
-    return bool((stack["former"] or {}).get(COMMITTED) == stack["revision"])
+    return bool((stack["previous_definition"] or {}).get(COMMITTED) == stack["revision"])
 
 
 async def commit_update(db: Connection, stack: Row) -> None:
@@ -145,7 +145,7 @@ async def commit_update(db: Connection, stack: Row) -> None:
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return
-    former = {**restore.stopped(stack["wanted"]), COMMITTED: stack["revision"]}
-    await rows.update(db, stacks.TABLE, stack["id"], {"former": former})
+    former = {**restore.stopped(stack["definition"]), COMMITTED: stack["revision"]}
+    await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": former})
     await stacks.set_rollback_point(db, stack["id"])
-    stack["former"] = former
+    stack["previous_definition"] = former

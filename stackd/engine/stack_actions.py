@@ -17,14 +17,17 @@ from stackd.db.stacks import (
     IN_PROGRESS,
     INIT,
     RESOURCES,
-    ROUNDS,
     SNAPSHOT,
+    STACK_ACTIONS,
     SUSPEND,
 )
 from stackd.engine.reconcile_pass import ReconcilePass, failure
-from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
+from stackd.fault import (
+    PROGRAMMING_ERRORS,
+    report_internal_error,
+)
 from stackd.resources.base import NeedsAdmin, ResourceContext
-from stackd.resources.registry import is_broken, is_same_type, kind_of
+from stackd.resources.registry import is_broken, is_same_type, resource_type_of
 from stackd.template.definition import ResolvedTemplate
 
 log = logging.getLogger("ringstack.stacks")
@@ -35,18 +38,18 @@ class StackActionPass(ReconcilePass):
 
     async def act(self, resource_rows: list[Row]) -> None:
         """Poll started resources, then start ready ones in batches while they complete."""
-        action, revision = self._stack["action"], self._stack["revision"]
+        action, revision = self.stack["action"], self.stack["revision"]
         resource_rows = [row for row in resource_rows if not row["replaced"]]
         existing = [row for row in resource_rows if exists(row) or row["revision"] == revision]
         for row in existing:
             if row["revision"] == revision and row["status"] == IN_PROGRESS:
-                await self._see_after(row)
+                await self._poll_action(row)
         waiting = {
             row["name"]
             for row in existing
             if row["revision"] != revision or row["status"] == IN_PROGRESS
         }
-        first = _first(existing, backwards=action == SUSPEND)
+        first = _predecessors(existing, backwards=action == SUSPEND)
         left = [row for row in existing if row["revision"] != revision]
         while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
             left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
@@ -54,7 +57,7 @@ class StackActionPass(ReconcilePass):
                 await self._begin(row)
             for row in wave:
                 if row["status"] == IN_PROGRESS:
-                    await self._see_after(row)
+                    await self._poll_action(row)
                 if row["revision"] == revision and row["status"] != IN_PROGRESS:
                     waiting.remove(row["name"])
             if self._time_slice_expired():
@@ -81,56 +84,55 @@ class StackActionPass(ReconcilePass):
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """End the stack action and its snapshot, on both success and failure."""
         async with self.writing() as db:
-            if self._stack["action"] == SNAPSHOT:
-                await snapshots.end(db, self._service, self._stack, status, reason)
+            if self.stack["action"] == SNAPSHOT:
+                await snapshots.end(db, self.service, self.stack, status, reason)
             elif status == FAILED:
-                await stacks.break_off(db, self._service, self._stack["id"])
+                await stacks.interrupt(db, self.service, self.stack["id"])
             await super()._set_stack_status(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
-        columns: Row = {"action": self._stack["action"], "status": IN_PROGRESS}
-        columns |= {"reason": "state changed", "revision": self._stack["revision"]}
+        columns: Row = {"action": self.stack["action"], "status": IN_PROGRESS}
+        columns |= {"reason": "state changed", "revision": self.stack["revision"]}
         try:
             async with self.writing() as db:
-                task = self._task(await self.current(db, row))
-                await kind_of(row["kind"], row["name"]).act(task, columns["action"])
+                task = self.context_for(await self.current(db, row))
+                await resource_type_of(row["resolved_type"], row["name"]).act(
+                    task, columns["action"]
+                )
                 columns["data"] = task.data
                 await rows.update(db, RESOURCES, row["id"], columns)
-                await stacks.note(db, self._service, self._stack, {**row, **columns})
+                await stacks.record_event(db, self.service, self.stack, {**row, **columns})
             row |= columns
-            self._done = True
+            self.made_progress = True
         except Unavailable as error:
-            log.info("%s of %s waits: %s", row["name"], self._stack["name"], error.message)
+            log.info("%s of %s waits: %s", row["name"], self.stack["name"], error.message)
         except Refused as error:
             # Marking it as failed for lack of rights would cause a replacement.
             is_known = not isinstance(error, NeedsAdmin)
             columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
-            await self._set_resource_status(row, **columns)
+            await self.set_resource_status(row, **columns)
 
-    async def _see_after(self, row: Row) -> None:
+    async def _poll_action(self, row: Row) -> None:
         try:
-            if await kind_of(row["kind"], row["name"]).check_action_complete(
-                self._task(row), row["action"]
+            if await resource_type_of(row["resolved_type"], row["name"]).check_action_complete(
+                self.context_for(row), row["action"]
             ):
                 well = {"marked": False} if row["data"].get("marked") else None
-                await self._set_resource_status(row, status=COMPLETE, more=well)
+                await self.set_resource_status(row, status=COMPLETE, more=well)
         except Refused as error:
-            await self._set_resource_status(row, status=FAILED, reason=error.message)
+            await self.set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
-            log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
-        except MALFORMED_VALUE_ERRORS as error:
-            reraise_programming_error(error)
-            log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
-            await self._set_resource_status(
-                row, status=FAILED, reason="its properties are malformed"
-            )
+            log.info("%s of %s: %s", row["name"], self.stack["name"], error.message)
+        except PROGRAMMING_ERRORS as error:
+            reason = report_internal_error(error, self.stack["id"])
+            await self.set_resource_status(row, status=FAILED, reason=reason)
 
 
-def _first(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set[str]]:
     """Return the names of the resources that must precede each resource."""
     predecessors = defaultdict[str, set[str]](set)
     for row in resource_rows:
-        for need in row["needs"]:
+        for need in row["requires"]:
             later, earlier = (need, row["name"]) if backwards else (row["name"], need)
             predecessors[later].add(earlier)
     return predecessors
@@ -146,8 +148,8 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
     """
     row = task.row
     is_asked = design.converges and exists(row) and not is_broken(row)
-    is_asked = is_asked and is_same_type(row["kind"], target)
-    return await kind_of(target, row["name"]).live_properties(task) if is_asked else {}
+    is_asked = is_asked and is_same_type(row["resolved_type"], target)
+    return await resource_type_of(target, row["name"]).live_properties(task) if is_asked else {}
 
 
 def exists(row: Row) -> bool:
@@ -155,5 +157,7 @@ def exists(row: Row) -> bool:
 
     A resource with a failed or unfinished change does not count.
     """
-    is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
+    is_whole = row["status"] == COMPLETE or (
+        row["status"] == FAILED and row["action"] in STACK_ACTIONS
+    )
     return is_whole and row["physical_id"] is not None and row["action"] != INIT

@@ -14,15 +14,19 @@ from urllib.parse import quote, urlencode, uses_netloc
 
 from stackd.fault import TemplateFault
 from stackd.template.resolver import (
-    NOTHING,
+    OMITTED,
     UNKNOWN,
     Function,
     Resolver,
     arguments,
     as_text,
     has_unknown,
+    json_size,
     part_of,
-    weight,
+)
+from stackd.template.value_checks import (
+    as_integer,
+    check_scalar,
 )
 
 SCANNED_CHARS = 16  # Scanning this many characters costs as much as generating one.
@@ -94,7 +98,7 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     parts = as_text(text, location).split(delimiter)
     if len(raw) == 2:
         return parts
-    at = int(which[0])
+    at = as_integer(which[0] if which else None, location)
     if not -len(parts) <= at < len(parts):
         raise TemplateFault(f"index {at} is out of range", location)
     return parts[at]
@@ -128,12 +132,12 @@ def _str_replace(strictness: int) -> Function:
         places = {name: text.count(name) for name in values if name}
         resolver.count(sum(places.values()) * len(values) * SPLIT_CHARS, location)
         resolver.count(sum(count * len(values[name]) for name, count in places.items()), location)
-        return replaced(text, values)
+        return replace_all(text, values)
 
     return replace
 
 
-def replaced(text: str, values: Mapping[str, str]) -> str:
+def replace_all(text: str, values: Mapping[str, str]) -> str:
     """Replace all keys of `values` in `text`, longest key first.
 
     Substituted values are never searched for further keys.
@@ -179,7 +183,7 @@ def repeat(resolver: Resolver, raw: Any, location: str) -> Any:
             resolver, template, dict(zip(map(str, for_each), values, strict=True)), location
         )
         results.append(resolver.bounded(resolver.value(expanded, location), location))
-    return [result for result in results if result is not NOTHING]
+    return [result for result in results if result is not OMITTED]
 
 
 def _substituted(
@@ -191,16 +195,16 @@ def _substituted(
         texts = {name: as_text(value, location) for name, value in values.items() if name}
         more = sum(template.count(name) * len(text) for name, text in texts.items())
         resolver.count(len(template) + more, location)
-        return replaced(template, texts)
+        return replace_all(template, texts)
     if isinstance(template, list):
         return [_substituted(resolver, item, values, location) for item in template]
     if isinstance(template, dict):
-        return {
-            _substituted(resolver, name, values, location): _substituted(
-                resolver, item, values, location
-            )
-            for name, item in template.items()
-        }
+        expanded = {}
+        for name, item in template.items():
+            key = _substituted(resolver, name, values, location)
+            check_scalar(key, location)
+            expanded[key] = _substituted(resolver, item, values, location)
+        return expanded
     return template
 
 
@@ -242,6 +246,10 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
         argument or {}
         for argument in arguments(changes or {}, location, optional=("keys", "values"))
     )
+    if not all(isinstance(argument, dict) for argument in (mapping or {}, keys, values)):
+        raise TemplateFault("expected a map and a map of replacements", location)
+    for name in mapping or {}:
+        check_scalar(keys.get(name), location)
     names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
         raise TemplateFault("the replacement would produce duplicate keys", location)
@@ -256,12 +264,12 @@ def choose(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `if`: select a value by a condition."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
         raise TemplateFault("expected a condition, a value if true, and a value if false", location)
-    if resolver.holds(raw[0], location):
+    if resolver.evaluate_condition(raw[0], location):
         return resolver.value(raw[1], location)
-    return resolver.value(raw[2], location) if len(raw) == 3 else NOTHING
+    return resolver.value(raw[2], location) if len(raw) == 3 else OMITTED
 
 
-def without(resolver: Resolver, raw: Any, location: str) -> Any:
+def filter_list(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `filter`: return a list without the given values."""
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("expected the values to remove and a list", location)
@@ -285,10 +293,14 @@ def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
     if has_unknown(components):
         return UNKNOWN
     scheme, user, password, host, port, path, query, fragment = components
-    if port not in (None, "") and not (str(port).isdecimal() and 0 < int(port) < 1 << 16):
+    if port not in (None, "") and not (
+        str(port).isdecimal() and 0 < as_integer(port, location) < 1 << 16
+    ):
         raise TemplateFault("the port must be a number from 1 to 65535", location)
     if ":" in str(scheme):
         raise TemplateFault("the scheme must not contain a colon", location)
+    if query and not isinstance(query, dict):
+        raise TemplateFault("the query must be a map", location)
     url = f"{scheme}:" if scheme else ""
     if host:
         userinfo = quote(str(user), safe="") if user else ""
@@ -324,7 +336,17 @@ def contains(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("expected a value and a list or string to search", location)
     value, sequence = resolver.value(raw[0], location), resolver.value(raw[1], location)
-    return UNKNOWN if has_unknown([value, sequence]) else value in (sequence or [])
+    if has_unknown([value, sequence]):
+        return UNKNOWN
+    if not sequence:
+        return False
+    if isinstance(sequence, dict):
+        check_scalar(value, location)
+    elif not isinstance(sequence, list) and not (
+        isinstance(sequence, str) and isinstance(value, str)
+    ):
+        raise TemplateFault("expected a value and a list, or two strings", location)
+    return value in sequence
 
 
 def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -336,7 +358,7 @@ def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     if not isinstance(text, str):
         raise TemplateFault('"expression" must be a string', location)
-    resolver.count(len(text) + weight(data), location)
+    resolver.count(len(text) + json_size(data), location)
     return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, location)
 
 
@@ -359,14 +381,14 @@ def _all_or_any(combine: Callable[[Iterator[bool]], bool]) -> Function:
     def evaluate_conditions(resolver: Resolver, raw: Any, location: str) -> Any:
         if not isinstance(raw, list) or len(raw) < 2:
             raise TemplateFault("expected at least two conditions", location)
-        return combine(resolver.holds(condition, location) for condition in raw)
+        return combine(resolver.evaluate_condition(condition, location) for condition in raw)
 
     return evaluate_conditions
 
 
 CONDITIONS: Mapping[str, Function] = {
     "equals": equals,
-    "not": lambda resolver, raw, location: not resolver.holds(raw, location),
+    "not": lambda resolver, raw, location: not resolver.evaluate_condition(raw, location),
     "and": _all_or_any(all),
     "or": _all_or_any(any),
 }
@@ -378,7 +400,7 @@ def conditions_of(version: str) -> dict[str, Function]:
     return {**CONDITIONS, **(later if version >= "2017-09-01" else {})}
 
 
-SINCE: Mapping[str, Mapping[str, Function]] = {
+FUNCTIONS_BY_VERSION: Mapping[str, Mapping[str, Function]] = {
     "2013-05-23": {
         "get_param": get_param,
         "get_resource": get_resource,
@@ -392,7 +414,7 @@ SINCE: Mapping[str, Mapping[str, Function]] = {
     "2015-10-15": {"str_split": str_split},
     "2016-04-08": {"map_merge": map_merge},
     "2016-10-14": {"yaql": yaql, "map_replace": map_replace, "if": choose},
-    "2017-02-24": {"filter": without, "str_replace_strict": _str_replace(1)},
+    "2017-02-24": {"filter": filter_list, "str_replace_strict": _str_replace(1)},
     "2017-09-01": {
         "make_url": make_url,
         "list_concat": _concat(unique=False),
@@ -407,7 +429,7 @@ def functions_of(version: str) -> dict[str, Function]:
     """Return the intrinsic functions of a template version."""
     return {
         name: function
-        for since, added in SINCE.items()
+        for since, added in FUNCTIONS_BY_VERSION.items()
         if since <= version
         for name, function in added.items()
     }

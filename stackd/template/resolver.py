@@ -5,21 +5,22 @@ Values from a resource that does not exist yet are UNKNOWN, and so is everything
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from stackd.fault import Placeholder, TemplateFault
-from stackd.template.hot import nearest
+from stackd.fault import TemplateFault
+from stackd.template.hot import did_you_mean
 
 RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
 STEP_CHARS = 400  # Fixed cost added for each function result.
 DECODED_CHARS = 4  # Decoding this many JSON characters costs as much as generating one.
 
 
-class Unknown(Placeholder):
+class Unknown:
     """Placeholder for a value that is known only once a resource exists."""
 
     def __repr__(self) -> str:
@@ -115,7 +116,7 @@ class Resolver:
 
     def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
         self.scope = scope
-        self._dialect = dialect
+        self._version = dialect
         self.chars = 0
 
     def value(self, raw: Any, location: str) -> Any:
@@ -128,10 +129,10 @@ class Resolver:
             resolved_map = {
                 name: self.value(item, f"{location}.{name}") for name, item in raw.items()
             }
-            return {name: item for name, item in resolved_map.items() if item is not NOTHING}
+            return {name: item for name, item in resolved_map.items() if item is not OMITTED}
         if isinstance(raw, list):
             resolved_list = [self.value(item, f"{location}[{at}]") for at, item in enumerate(raw)]
-            return [item for item in resolved_list if item is not NOTHING]
+            return [item for item in resolved_list if item is not OMITTED]
         return raw
 
     def function(self, raw: Mapping[str, Any], location: str) -> Function | None:
@@ -143,12 +144,12 @@ class Resolver:
         if len(raw) != 1:
             return None
         name = next(iter(raw))
-        if self._dialect.is_missing(name):
+        if self._version.is_missing(name):
             text = (
                 f'the function "{name}" is not available in template version {self.scope.version}'
             )
             raise TemplateFault(text, location)
-        return self._dialect.functions.get(
+        return self._version.functions.get(
             name
         )  # A function of a later version is plain data in earlier versions.
 
@@ -160,7 +161,7 @@ class Resolver:
         Raises:
             TemplateFault: The budget is exceeded.
         """
-        self.count(STEP_CHARS + weight(result), location)
+        self.count(STEP_CHARS + json_size(result), location)
         return result
 
     def count(self, chars: int, location: str) -> None:
@@ -177,13 +178,13 @@ class Resolver:
     def items(self, raw: Any, location: str) -> Any:
         """Resolve a value that must be a list. Null counts as an empty list."""
         resolved = self.value(raw, location)
-        if resolved is None or resolved is NOTHING:
+        if resolved is None or resolved is OMITTED:
             return []
         if resolved is not UNKNOWN and not isinstance(resolved, list):
             raise TemplateFault("expected a list", location)
         return resolved
 
-    def holds(self, raw: Any, place: str) -> bool:
+    def evaluate_condition(self, raw: Any, place: str) -> bool:
         """Evaluate a condition: a condition name, a boolean or a condition function."""
         if isinstance(raw, bool):
             return raw
@@ -191,21 +192,22 @@ class Resolver:
             return self.scope.condition(raw)
         if isinstance(raw, dict) and len(raw) == 1:
             name, argument = next(iter(raw.items()))
-            condition_functions = self._dialect.conditions
+            condition_functions = self._version.conditions
             if name in condition_functions:
                 return bool(condition_functions[name](self, argument, f"{place}.{name}"))
             if name == "get_param":
                 return bool(self.value(raw, place))
-            text = f'"{name}" cannot be used in a condition{nearest(name, condition_functions)}'
+            text = f'"{name}" cannot be used in a condition'
+            text += did_you_mean(str(name), condition_functions)
             raise TemplateFault(text, place)
         raise TemplateFault("the value is not a valid condition", place)
 
 
-class Nothing(Placeholder):
+class Omitted:
     """Placeholder for a value that `if` omits from the enclosing list or map."""
 
 
-NOTHING = Nothing()
+OMITTED = Omitted()
 
 
 def as_text(value: Any, location: str) -> str:
@@ -217,7 +219,9 @@ def as_text(value: Any, location: str) -> str:
     if isinstance(value, (bool, int, float)):
         return str(value)
     if isinstance(value, (dict, list)):
-        return json.dumps(value, sort_keys=True)
+        # YAML allows keys that cannot be sorted together, and values that JSON lacks.
+        with contextlib.suppress(TypeError):
+            return json.dumps(value, sort_keys=True)
     raise TemplateFault("the value cannot be converted to a string", location)
 
 
@@ -240,7 +244,7 @@ def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = 
     return [value.get(name) for name in (*names, *optional)]
 
 
-def weight(value: Any) -> int:
+def json_size(value: Any) -> int:
     """Estimate the JSON size of `value`, counting shared parts at each occurrence."""
     waiting, size = [value], 0
     while waiting and size <= RESULT_CHARS_MAX:
@@ -268,8 +272,17 @@ def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) 
                 value = msgspec.json.decode(value)
             except msgspec.MsgspecError:
                 return None
-        try:
-            value = value[int(step)] if isinstance(value, list) else value[step]
-        except (KeyError, IndexError, ValueError, TypeError):
-            return None
+        value = _child(value, step)
     return value
+
+
+def _child(value: Any, step: Any) -> Any:
+    """Return the item at a key or index, or None if there is none."""
+    if isinstance(value, dict):
+        return value.get(step) if isinstance(step, Hashable) else None
+    if not isinstance(value, list) or not isinstance(step, int | float | str):
+        return None
+    try:
+        return value[int(step)]
+    except (IndexError, ValueError):
+        return None

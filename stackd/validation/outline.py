@@ -12,18 +12,19 @@ import msgspec
 
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
-from stackd.resources.nested import Nested
+from stackd.resources.nested import POLICY, SIZES, File, Nested
 from stackd.resources.registry import properties_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX
-from stackd.template.languages import parsed
-from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, weight
+from stackd.template.languages import parse_template
+from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, json_size
 from stackd.validation.preview import to_preview_value
 
-NOBODY = "None"  # Placeholder ID of a stack that does not exist.
+STRUCTURAL_PROPERTIES = (*SIZES, "parameters", "resource", "resource_def", "resources", "servers")
+PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
     4 * RESULT_CHARS_MAX
 )  # Limit on the resolved properties of a stack and its nested stacks in one request.
@@ -41,20 +42,20 @@ class ResourceBudget:
         self._left, self._written = RESOURCES_MAX, 0
         self._taken: list[ResolvedTemplate] = []
 
-    def take(self, design: ResolvedTemplate) -> None:
+    def charge(self, design: ResolvedTemplate) -> None:
         """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
         self._left -= len(design.resources)
         if self._left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
         self._taken.append(design)
-        self._written += weight([resource.properties for resource in design.resources.values()])
+        self._written += json_size([resource.properties for resource in design.resources.values()])
         if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
             text = "The nested stacks contain too much data for one response."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 
-def within(
+def resolve_nested(
     service: Service, stack: Row, design: ResolvedTemplate, name: str
 ) -> tuple[Row, ResolvedTemplate] | None:
     """Return the row and resolved template of the nested stack of resource `name`.
@@ -62,18 +63,23 @@ def within(
     Return None if the resource is not a nested stack or its template cannot be resolved yet.
     """
     target, kind, properties = properties_of(design, name)
-    if not isinstance(kind, Nested):
+    if not isinstance(kind, Nested) or _has_unknown_structure(kind, properties):
         return None
-    row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
+    row: Row = {
+        "id": PLACEHOLDER_ID,
+        "name": name,
+        "type": design.resources[name].type,
+        "resolved_type": target,
+    }
     row |= {"physical_id": None, "data": {}}
     try:
         definition = kind.nested_definition(
             ResourceContext(service, stack, row, to_preview_value(properties))
         )
-        files = stacks.load_definition(stack["wanted"]).files
+        files = stacks.load_definition(stack["definition"]).files
         environment = definition.environment
         # Undeclared parameters are rejected at creation.
-        declared = parsed(definition.template).parameters
+        declared = parse_template(definition.template).parameters
         values = {key: value for key, value in environment.parameters.items() if key in declared}
         later = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=values)
@@ -81,16 +87,22 @@ def within(
         inner = {
             **{key: stack[key] for key in ("project_id", "id")},
             "name": f"{stack['name']}-{name}",
-            "wanted": msgspec.to_builtins(definition),
+            "definition": msgspec.to_builtins(definition),
         }
         return inner, ResolvedTemplate(
-            definition, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
+            definition, stacks.pseudo_parameters(inner), evaluate=design.evaluate, unknown=later
         )
     except TemplateFault:
         return None
-    except MALFORMED_VALUE_ERRORS as error:
-        reraise_programming_error(error)
-        return None
+
+
+def _has_unknown_structure(kind: Nested, properties: Row) -> bool:
+    """Return True if a property that determines the nested template is not known yet."""
+    if isinstance(kind, File):  # Its properties are only parameter values.
+        return False
+    return any(properties.get(name) is UNKNOWN for name in STRUCTURAL_PROPERTIES) or has_unknown(
+        [properties.get(POLICY), properties.get("rolling_updates")]
+    )
 
 
 def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]:
@@ -112,19 +124,23 @@ def _outline(
     room: ResourceBudget,
     depth: int,
 ) -> list[Any]:
-    room.take(design)
+    room.charge(design)
     users = defaultdict[str, list[str]](list)
-    for name, needs in design.needs.items():
+    for name, needs in design.dependencies.items():
         for need in needs:
             users[need].append(name)
     entries: list[Any] = []
     for name, definition in design.resources.items():
-        inner = within(service, stack, design, name) if depth else None
+        inner = resolve_nested(service, stack, design, name) if depth else None
         if inner is not None:
             entries.append(_outline(service, *inner, name, room, depth - 1))
             continue
         _, kind, properties = properties_of(design, name)
-        identity = {"stack_name": stack["name"], "stack_id": NOBODY, "tenant": stack["project_id"]}
+        identity = {
+            "stack_name": stack["name"],
+            "stack_id": PLACEHOLDER_ID,
+            "tenant": stack["project_id"],
+        }
         entries.append(
             {
                 "resource_name": name,

@@ -10,11 +10,10 @@ from core.errors import NotFound, Refused
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.engine.stack_actions import drift
-from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import UnsupportedUpdate, kind_of, properties_of
+from stackd.resources.registry import UnsupportedUpdate, properties_of, resource_type_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.resolver import Evaluate, has_unknown
@@ -50,37 +49,39 @@ async def _preview_stack(
     """
     async with service.database.read() as db:
         resource_rows = await stacks.resources_of(db, stack["id"])
-    definition = await service.offload(stacks.load_definition, stack["wanted"])
+    definition = await service.offload(stacks.load_definition, stack["definition"])
     design = await service.offload(
-        lambda: ResolvedTemplate(definition, stacks.facts_of(stack), evaluate=evaluate)
+        lambda: ResolvedTemplate(definition, stacks.pseudo_parameters(stack), evaluate=evaluate)
     )
-    await service.offload(room.take, design)
+    await service.offload(room.charge, design)
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
-    result.append(({**stack, "wanted": {"secrets": secrets}}, changes))
+    result.append(({**stack, "definition": {"secrets": secrets}}, changes))
     live = await _live(service, stack, design, resource_rows) if design.converges else {}
     for row_id, unchanged in (
         await _unchanged_references(service, stack, design, resource_rows)
     ).items():
         live[row_id] = unchanged | live.get(row_id, {})
     steps = preview.steps(design, resource_rows, changes, live)
-    while step := await service.offload(next, steps, None):
+    while step := await service.offload(lambda: next(steps, None)):
         row, kind, properties = step
         if isinstance(kind, AmazonStack) or has_unknown(properties):
             continue
         task = ResourceContext(service, stack, row, properties)
         await kind.plan(task)
-        nested_definition = msgspec.to_builtins(await service.offload(kind.wanted, task))
+        nested_definition = msgspec.to_builtins(await service.offload(kind.nested_definition, task))
         inner = {
-            **await kind.inner(task),
-            "wanted": nested_definition,
+            **await kind.nested_stack(task),
+            "definition": nested_definition,
             "parent_resource": row["name"],
         }
         # These determine the nested stack's rights.
         inner |= {name: stack[name] for name in ("user_id", "action")}
-        inner = stacks.with_files(inner, stack["wanted"]["files"])
+        inner = stacks.with_files(inner, stack["definition"]["files"])
         within = await _preview_stack(service, inner, room, evaluate, result)
-        preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
+        preview.record_prediction(
+            design, row, await service.offload(kind.predict_attributes, task, within)
+        )
     return design
 
 
@@ -93,7 +94,7 @@ async def _unchanged_references(
         name = row["name"]
         if row["replaced"] or row["physical_id"] is None or name not in design.resources:
             continue
-        if references.has_references(kind_of(row["kind"], name).properties):
+        if references.has_references(resource_type_of(row["resolved_type"], name).properties):
             target, _, properties = await service.offload(properties_of, design, name)
             task = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.unchanged(task, target, properties)
@@ -109,13 +110,13 @@ async def check_update_supported(service: Service, stack: Row) -> None:
     """
     try:
         await levels(
-            service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, ResourceBudget()
+            service,
+            {**stack, "definition": {**stack["definition"], "converge": False}},
+            ResourceBudget(),
         )
     except UnsupportedUpdate:
         raise
-    except (Refused, *MALFORMED_VALUE_ERRORS) as error:
-        if not isinstance(error, Refused):
-            reraise_programming_error(error)
+    except Refused as error:
         # The size limits of a preview do not apply to an update, and the engine reports every
         # other error on the resource that causes it.
         log.info(

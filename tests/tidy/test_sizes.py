@@ -5,14 +5,8 @@ from __future__ import annotations
 from tests.tidy.source import modules
 
 MAX_LINES = 600
-# These modules are waiting to be split. Entries may be removed but not added.
-OVERSIZED = {
-    "stackd/cloudformation/api.py",
-    "stackd/engine/converge.py",
-    "stackd/resources/server.py",
-}
 
 
-def test_only_listed_modules_exceed_the_line_limit() -> None:
-    oversized = {str(m.path) for m in modules() if len(m.text.splitlines()) > MAX_LINES}
-    assert oversized == OVERSIZED
+def test_no_module_exceeds_the_line_limit() -> None:
+    oversized = [str(m.path) for m in modules() if len(m.text.splitlines()) > MAX_LINES]
+    assert oversized == []
