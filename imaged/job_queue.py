@@ -17,7 +17,7 @@ from core.jobs.attempt import AttemptLost
 from core.jobs.queue import Job, JobQueue, Requester
 from core.sql.database import Connection, after_commit
 from imaged.service import Service
-from imaged.tables import work
+from imaged.tables import job as job_tables
 
 DEADLINE_S = 7 * 86_400  # A slow client or a large image may take days.
 
@@ -34,7 +34,7 @@ INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
 )
 # These take minutes and would otherwise block the project's other images.
 SLOW = (CONVERT, HASH)
-JOBS = JobQueue(work.work, slow=[IMPORT])
+JOBS = JobQueue(job_tables.job, slow=[IMPORT])
 DATA_JOBS = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 
 

@@ -20,16 +20,16 @@ from stackd.cloudformation.api import NAMESPACE, CloudFormation
 from stackd.fault import error_response
 from stackd.migrations import SCHEMA
 from stackd.service import Service
-from stackd.worker import worker_of
+from stackd.worker import create_worker
 
 __all__ = [
     "PREFIX",
     "QUERY_PREFIX",
+    "create_worker",
     "make_app",
     "make_query_app",
     "prepare",
     "routes_of",
-    "worker_of",
 ]
 
 PREFIX = "/orchestration"

@@ -41,6 +41,6 @@ async def reconcile_job(service: Service, work: Row) -> Finish:
 HANDLERS = {"stack.advance": JobHandler(reconcile_job)}
 
 
-def worker_of(service: Service) -> Worker[Service]:
+def create_worker(service: Service) -> Worker[Service]:
     """Create the orchestration job worker for this process."""
     return Worker(service, stacks.JOBS, HANDLERS, tidy=purge_deleted)

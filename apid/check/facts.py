@@ -22,7 +22,7 @@ COLUMNS: Mapping[str, str] = {
     "compute_migration": "id, server_id",
     "compute_inventory": "id, provider_id, resource_class, used",
     "compute_allocation": "consumer_id, provider_id, resource_class, used",
-    "compute_work": JOB,
+    "compute_job": JOB,
     "block_volume": "id, name, status, engine_id, group_id",
     "block_snapshot": (
         "id, name, volume_id, status, engine_id, engine_snapshot_id, group_snapshot_id"
@@ -32,9 +32,9 @@ COLUMNS: Mapping[str, str] = {
     "block_unmanaged": "engine_id",
     "block_group": "id",
     "block_group_snapshot": "id",
-    "block_work": JOB,
+    "block_job": JOB,
     "image_image": "id, name, status, size, volume_id, properties, created_us",
-    "image_work": JOB,
+    "image_job": JOB,
     "network_port": "id, name, device_id, device_owner",
     "network_address": "port_id, address",
     "network_floatingip": "id, floating_ip_address, floating_port_id, port_id",

@@ -36,8 +36,8 @@ VIEWS: Mapping[str, str] = {
         SELECT n.*, s.name AS server, s.vm_state, s.host
         FROM compute_nic n JOIN server s ON s.id = n.server_id""",
     "job": """
-        SELECT * FROM compute_work UNION ALL SELECT * FROM block_work
-        UNION ALL SELECT * FROM image_work""",
+        SELECT * FROM compute_job UNION ALL SELECT * FROM block_job
+        UNION ALL SELECT * FROM image_job""",
     "has_address": """
         SELECT port_id, address FROM network_address UNION ALL
         SELECT port_id, floating_ip_address FROM network_floatingip WHERE port_id IS NOT NULL""",

@@ -30,10 +30,10 @@ from core.sql.database import Connection
 from stackd.app import (
     PREFIX,
     QUERY_PREFIX,
+    create_worker,
     make_app,
     make_query_app,
     prepare,
-    worker_of,
 )
 from stackd.cloudformation.authentication import signature_authenticator
 from stackd.containers import Containers
@@ -141,4 +141,4 @@ async def open_stacks(
     by_token = authenticator(authority, QUERY_TYPE, QUERY_PREFIX)
     signed = signature_authenticator(authority.env, by_token, partial(get_signer, authority))
     query_app = make_query_app(service, signed, api_url(config))
-    return Stacks(app, query_app, service, worker_of(service))
+    return Stacks(app, query_app, service, create_worker(service))

@@ -84,6 +84,6 @@ async def open_meters(
             Pollsters(service).run_forever,
             record.run_forever,
             Evaluator(service).run_forever,
-            events.worker_of(service).run_for_ever,
+            events.create_worker(service).run_for_ever,
         ),
     )

@@ -11,7 +11,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from blockd.service import Service
-from blockd.tables import work
+from blockd.tables import job as job_tables
 from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import is_service
@@ -22,7 +22,7 @@ from core.sql.database import Connection, after_commit
 from core.sql.fair_lock import ASKER
 from core.sql.rows import Row
 
-TABLE = work.work
+TABLE = job_tables.job
 # Job kinds that create a volume without and with copying data.
 CREATE, COPY = "volume.create", "volume.copy"
 DEFERRED_DELETE = "volume.let_go"

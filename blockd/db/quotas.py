@@ -13,7 +13,8 @@ from collections.abc import Iterable, Mapping
 import sqlalchemy as sa
 
 from blockd.fault import over_quota
-from blockd.tables import backup, group, quota, snapshot, volume, volume_type, work
+from blockd.tables import backup, group, quota, snapshot, volume, volume_type
+from blockd.tables import job as job_tables
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -96,7 +97,7 @@ async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
 
 async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, int]]:
     """Return (type ID, added GiB) for each pending extend, which counts as usage."""
-    volume_table, jobs = volume.volume, work.work
+    volume_table, jobs = volume.volume, job_tables.job
     promised = sa.select(
         volume_table.c.volume_type_id, volume_table.c.size, jobs.c.parameters
     ).where(

@@ -9,6 +9,7 @@ from blockd.tables import (
     attachment,
     backup,
     group,
+    job,
     message,
     quota,
     service,
@@ -17,7 +18,6 @@ from blockd.tables import (
     unmanaged,
     volume,
     volume_type,
-    work,
 )
 from blockd.tables.metadata import metadata
 
@@ -25,6 +25,7 @@ __all__ = [
     "attachment",
     "backup",
     "group",
+    "job",
     "message",
     "metadata",
     "quota",
@@ -34,5 +35,4 @@ __all__ = [
     "unmanaged",
     "volume",
     "volume_type",
-    "work",
 ]

@@ -12,8 +12,8 @@ from computed.fault import resource_not_found
 from computed.guest import image_properties
 from computed.service import Service
 from computed.states import action_conflict
+from computed.tables import job as job_tables
 from computed.tables import server as tables
-from computed.tables import work as work_tables
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fault import conflict
@@ -30,7 +30,7 @@ BACKUPS = tables.backup
 FIRMWARE = tables.firmware
 # Jobs that move a server's disks and ports wait until no attach or detach is in progress.
 MOVES = ("resize", "revert", "evacuate", "shelve", "unshelve", "rebuild", "reimage", "rescue")
-JOBS = JobQueue(work_tables.work, [f"server.{move}" for move in (*MOVES, "unrescue")])
+JOBS = JobQueue(job_tables.job, [f"server.{move}" for move in (*MOVES, "unrescue")])
 EVENTS_MAX = 50
 # Columns that affect usage accounting.
 ACCOUNTED = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})

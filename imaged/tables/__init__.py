@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from imaged.tables import deleted_id, image, member, metadef, task, work
+from imaged.tables import deleted_id, image, job, member, metadef, task
 from imaged.tables.metadata import metadata
 
-__all__ = ["deleted_id", "image", "member", "metadata", "metadef", "task", "work"]
+__all__ = ["deleted_id", "image", "job", "member", "metadata", "metadef", "task"]

@@ -107,7 +107,7 @@ async def fire_matching_alarms(
             await apply_decision(db, service, alarm, event_decision(alarm, event))
 
 
-def worker_of(service: Service) -> Worker[Service]:
+def create_worker(service: Service) -> Worker[Service]:
     """Return this process's worker for event, notification and project cleanup jobs."""
     handlers = {KIND: JobHandler(handle_event_job), notifier.KIND: notifier.HANDLER}
     return Worker(service, JOBS, handlers | {project_cleanup.KIND: project_cleanup.HANDLER})

@@ -33,7 +33,7 @@ from sim.plane.users import Caller, User
 
 READ = {
     **COLUMNS,
-    **dict.fromkeys(("block_work", "compute_work", "image_work"), f"{JOB}, attempts"),
+    **dict.fromkeys(("block_job", "compute_job", "image_job"), f"{JOB}, attempts"),
     "block_volume": COLUMNS["block_volume"] + ", multiattach",
     "image_image": COLUMNS["image_image"] + ", owner",
     "network_floatingip": COLUMNS["network_floatingip"] + ", fixed_ip_address",

@@ -114,9 +114,9 @@ RESTING: Mapping[str, str] = {
 
 # Tables that must be empty after everything was deleted.
 EMPTY_TABLES = (
-    *("block_volume", "block_snapshot", "block_backup", "block_attachment", "block_work"),
-    *("compute_work", "compute_allocation", "compute_consumer", "network_floatingip"),
-    *("image_work", "compute_sent_state"),
+    *("block_volume", "block_snapshot", "block_backup", "block_attachment", "block_job"),
+    *("compute_job", "compute_allocation", "compute_consumer", "network_floatingip"),
+    *("image_job", "compute_sent_state"),
 )
 EMPTY: Mapping[str, str] = {
     "server left": "SELECT id || ' ' || vm_state FROM server",

@@ -26,10 +26,10 @@ from core.sql.rows import Row
 from stackd.app import (
     PREFIX,
     QUERY_PREFIX,
+    create_worker,
     make_app,
     make_query_app,
     prepare,
-    worker_of,
 )
 from stackd.cloudformation.authentication import signature_authenticator
 from stackd.containers import Containers
@@ -107,7 +107,7 @@ class OrchestrationHarness(ComputeHarness):
         signed = signature_authenticator(self.env, self.app._authenticate, self.signer_of)
         query_app = make_query_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
-        self.stack_worker = worker_of(self.stackd)
+        self.stack_worker = create_worker(self.stackd)
 
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
         """Return a user's roles, as `stackd.service.Service` requires."""
@@ -256,7 +256,7 @@ class OrchestrationHarness(ComputeHarness):
     def restart_workers(self) -> None:
         """Also replace the stack worker."""
         super().restart_workers()
-        self.stack_worker = worker_of(self.stackd)
+        self.stack_worker = create_worker(self.stackd)
 
     def advance_clock(self, seconds: int) -> None:
         """Advance the clock and send host reports, so that the hosts do not appear down."""

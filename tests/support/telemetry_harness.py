@@ -77,7 +77,7 @@ class MeterSite(OrchestrationHarness):
             app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
             self.apps[app.prefix] = app
             self.service.apps.add(app)
-        self.notices = events.worker_of(self.meterd)
+        self.notices = events.create_worker(self.meterd)
         self.meters: dict[str, Meters] = {}
 
     def choose(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:

@@ -24,7 +24,7 @@ RENAMED_COLUMNS = (
 
 
 def upgrade() -> None:
-    """Rename columns in place, and copy two tables to their new names."""
+    """Rename columns and the job table in place, and copy two tables to their new names."""
     for table, old_name, new_name in RENAMED_COLUMNS:
         op.alter_column(table, old_name, new_column_name=new_name)
 
@@ -57,3 +57,9 @@ def upgrade() -> None:
         "SELECT id, reasons, host, created_us FROM compute_verdict"
     )
     op.drop_table("compute_verdict")
+
+    op.drop_index("ix_compute_work_subject_id", "compute_work")
+    op.rename_table("compute_work", "compute_job")
+    op.create_index("ix_compute_job_subject_id", "compute_job", ["subject_id"])
+    if op.get_bind().dialect.name == "postgresql":  # SQLite cannot rename a constraint.
+        op.execute("ALTER TABLE compute_job RENAME CONSTRAINT pk_compute_work TO pk_compute_job")

@@ -1,4 +1,4 @@
-"""Standard names for the table of deleted image IDs."""
+"""Standard names for the table of deleted image IDs and the job table."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ down_revision = "0003"
 
 
 def upgrade() -> None:
-    """Copy `image_former` to `image_deleted_id`."""
+    """Copy `image_former` to `image_deleted_id`, and rename the job table."""
     # Renaming the table would leave the old constraint name, which SQLite cannot change.
     op.create_table(
         "image_deleted_id",
@@ -22,3 +22,9 @@ def upgrade() -> None:
         "INSERT INTO image_deleted_id (id, deleted_us) SELECT id, deleted_us FROM image_former"
     )
     op.drop_table("image_former")
+
+    op.drop_index("ix_image_work_subject_id", "image_work")
+    op.rename_table("image_work", "image_job")
+    op.create_index("ix_image_job_subject_id", "image_job", ["subject_id"])
+    if op.get_bind().dialect.name == "postgresql":  # SQLite cannot rename a constraint.
+        op.execute("ALTER TABLE image_job RENAME CONSTRAINT pk_image_work TO pk_image_job")

@@ -348,12 +348,12 @@ CASES: list[tuple[str, Edits, str]] = [
     ),
     (
         "job-overdue",
-        {"block_work": job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)},
+        {"block_job": job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)},
         "volume.extend of W should have ended long ago",
     ),
     (
         "job-of-nothing",
-        {"block_work": job("volume.extend", "LOST", lease_us=NOW_US - HOUR_US)},
+        {"block_job": job("volume.extend", "LOST", lease_us=NOW_US - HOUR_US)},
         "volume.extend of LOST is still pending, but LOST does not exist",
     ),
 ]
@@ -398,15 +398,13 @@ def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
 def test_resource_with_a_pending_job_is_not_a_difference() -> None:
     """The job may name it as subject or parameter, but an overdue job does not count."""
     stuck = edited({("block_volume", 1): {"status": "extending"}})
-    assert differences_in(stuck | {"block_work": [job("volume.extend", "W")]}) == []
+    assert differences_in(stuck | {"block_job": [job("volume.extend", "W")]}) == []
     assert (
-        differences_in(
-            stuck | {"compute_work": [job("disk.grow", "S", parameters={"volume": "W"})]}
-        )
+        differences_in(stuck | {"compute_job": [job("disk.grow", "S", parameters={"volume": "W"})]})
         == []
     )
     late = job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)
-    assert {difference.code for difference in differences_in(stuck | {"block_work": [late]})} == {
+    assert {difference.code for difference in differences_in(stuck | {"block_job": [late]})} == {
         "volume-stuck",
         "job-overdue",
     }

@@ -11,21 +11,38 @@ import sqlalchemy as sa
 from alembic import command
 
 from authd.migrations import SCHEMA as IDENTITY
+from blockd.migrations import SCHEMA as BLOCK
 from computed.migrations import SCHEMA as COMPUTE
 from core.sql.database import Database, Schema
 from core.sql.migration import config_of
 from imaged.migrations import SCHEMA as IMAGE
+from meterd.migrations import SCHEMA as TELEMETRY
 from networkd.migrations import SCHEMA as NETWORK
+from stackd.migrations import SCHEMA as ORCHESTRATION
 
 RowsByTable = dict[str, list[dict[str, Any]]]
 
 NEW_TABLE_NAMES = {
+    "block_work": "block_job",
+    "compute_work": "compute_job",
+    "image_work": "image_job",
+    "meter_alarm_work": "meter_alarm_job",
+    "meter_turn": "meter_periodic_lease",
+    "stack_work": "stack_job",
     "compute_told": "compute_sent_state",
     "compute_verdict": "compute_scheduling_result",
     "image_former": "image_deleted_id",
     "network_told": "network_sent_state",
 }
 NEW_COLUMN_NAMES = {
+    "meter_usage": {"thing_id": "resource_id"},
+    "stack_resource": {"kind": "resolved_type", "needs": "requires"},
+    "stack_stack": {
+        "begun_us": "started_us",
+        "brief": "summary",
+        "former": "previous_definition",
+        "wanted": "definition",
+    },
     "compute_host": {"seen_us": "heartbeat_us", "strangers": "unknown_guests"},
     "compute_nic": {"asked": "requested", "made": "owns_port"},
     "compute_server": {
@@ -83,6 +100,9 @@ def create_old_rows(connection: sa.Connection, schema: Schema, revision: str) ->
 @pytest.mark.parametrize(
     ("schema", "old_revision", "new_revision"),
     [
+        pytest.param(BLOCK, "0004", "0005", id="block"),
+        pytest.param(ORCHESTRATION, "0006", "0007", id="orchestration"),
+        pytest.param(TELEMETRY, "0001", "0002", id="telemetry"),
         pytest.param(COMPUTE, "0008", "0009", id="compute"),
         pytest.param(IDENTITY, "0009", "0010", id="identity"),
         pytest.param(IMAGE, "0003", "0004", id="image"),

@@ -5,4 +5,4 @@ from __future__ import annotations
 from computed.tables.metadata import metadata
 from core.jobs.queue import job_table
 
-work = job_table("compute_work", metadata)
+job = job_table("compute_job", metadata)

@@ -5,4 +5,4 @@ from __future__ import annotations
 from blockd.tables.metadata import metadata
 from core.jobs.queue import job_table
 
-work = job_table("block_work", metadata)
+job = job_table("block_job", metadata)

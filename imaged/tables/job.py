@@ -5,4 +5,4 @@ from __future__ import annotations
 from core.jobs.queue import job_table
 from imaged.tables.metadata import metadata
 
-work = job_table("image_work", metadata)
+job = job_table("image_job", metadata)
