@@ -1,8 +1,7 @@
 """Renaming of a host in the database, in one transaction while the cloud is down.
 
-Servers and attachments pass the name on to hosts and clients. As in Nova, a host that has any
-therefore cannot be renamed. Historical records (migrations, actions, measurements) keep the old
-name.
+As in Nova, a host with servers or attachments cannot be renamed, because agents and clients have
+already received its name. Historical records (migrations, actions, measurements) keep the old name.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ It runs with and without 1,000 servers that are metered once a minute. Run `pyth
 [--servers N] [--hosts N] [--seconds S] [--rounds N] [--scratch DIR]`.
 
 The benchmark starts a temporary cloud, in which servers are only database rows. A separate process
-plays their hosts, signing and sending all meters with synthetic values.
+simulates their hosts, signing and sending all meters with synthetic values.
 """
 
 from __future__ import annotations

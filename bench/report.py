@@ -198,7 +198,7 @@ def number_text(value: float) -> str:
 def show_table(title: str, heads: Sequence[str], rows: Rows) -> None:
     """Print a table on a terminal, or aligned plain lines otherwise.
 
-    The first two columns hold text.
+    The first column is left-aligned, and the others are right-aligned.
     """
     if sys.stdout.isatty():
         table = Table(title=title, title_justify="left", title_style="bold", box=None)

@@ -63,6 +63,7 @@ class VolumeEvent(Enum):
     AWAIT_DETACHMENT = step("detaching", "in-use")
     ATTACHMENTS_CHANGED = step(IDLE, *IDLE_STATUSES)
     DELETE = step("deleting", *DELETABLE)
+    # Deletion by another service, which may also delete a volume that is still being created.
     GIVE_UP = step("deleting", *DELETABLE, "creating")
     FORCE_DELETE = step("deleting", *STATUSES)
     NOT_DELETED = step("error_deleting", "deleting")

@@ -25,7 +25,7 @@ class Credentials(NamedTuple):
     Attributes:
         secrets: The secrets with the current user, project and S3 key.
         token: An administrator token, or "" if the identity service is unreachable.
-        trouble: The reason that the password may not work, or "".
+        problem: The reason that the password may not work, or "".
     """
 
     secrets: Secrets

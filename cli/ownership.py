@@ -4,7 +4,7 @@ Files belong to the cloud's owner, so that the owner can continue without root a
 …`.
 
 Files that are replaced while daemons may read them are created with the right owner
-(`core.real.write_durably`). All other files are handed over when root has finished.
+(`core.real.write_durably`). All other files are chowned when root has finished.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def restore_owner(installation: Installation) -> None:
 
 
 def restore_owner_after(data: Path) -> None:
-    """Hand over the files that a root command created.
+    """Give the files that a root command created to the cloud's owner.
 
     While root runs the cloud, the supervisor does this when it exits.
     """

@@ -23,7 +23,7 @@ import msgspec
 RUNNING, STOPPED, PAUSED, SUSPENDED, ABSENT = "running", "stopped", "paused", "suspended", "absent"
 SCREEN, SERIAL = "vnc", "serial"  # Console types.
 CRASHED = "crashed"  # Observed only: powered off, but not by the guest or by this service.
-FREEZE_TIMEOUT_S = 60  # for the guest agent, which first writes all dirty pages to the disks
+FREEZE_TIMEOUT_S = 60  # The guest agent first writes all dirty pages to the disks.
 THAW_TIMEOUT_S = 20
 
 

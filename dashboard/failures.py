@@ -12,7 +12,7 @@ from dashboard.pages.telemetry import alarms
 from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
 LIMIT = 20
-"""The most failures of one resource type that the overview requests."""
+"""Maximum number of failures that the overview requests per resource type."""
 
 
 class Failure(NamedTuple):
@@ -89,5 +89,5 @@ QUERIES: dict[str, Callable[[PageRequest], Awaitable[list[Failure]]]] = {
     "volumes": _failed_volumes,
     "stacks": _failed_stacks,
 }
-"""By the console page that needs the same service. Each makes one API call, and raises
-RingstackError if the call fails."""
+"""Queries, keyed by the console page that needs the same service. Each makes one API call, and
+raises RingstackError if the call fails."""

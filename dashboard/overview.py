@@ -32,7 +32,7 @@ QUOTA = "x-account-meta-quota-bytes"
 
 
 class Todo(NamedTuple):
-    """Item in the "Needs attention" list. `severity` is its severity."""
+    """Item in the "Needs attention" list. `severity` is "bad", "warn" or "move"."""
 
     severity: str
     title: str

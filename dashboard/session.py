@@ -34,7 +34,7 @@ class Session(NamedTuple):
 
     @property
     def mark(self) -> str:
-        """User and project ID, embedded in each form because tabs share one login."""
+        """User and project ID. Forms embed it, to detect that another tab changed the session."""
         return f"{self.user_id}.{self.project_id}"
 
     @property

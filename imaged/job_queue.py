@@ -21,8 +21,8 @@ from imaged.tables import job as job_tables
 
 DEADLINE_S = 7 * 86_400  # A slow client or a large image may take days.
 
-# Job kinds. The uploading request holds its intake job; a worker that acquires the job rolls the
-# upload back.
+# Job kinds. An upload request holds the lease of its `image.intake` job. If the lease expires, a
+# worker acquires the job and rolls the upload back.
 INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
     "image.intake",
     "image.import",

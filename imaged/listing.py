@@ -57,7 +57,7 @@ class ListQuery(NamedTuple):
     marker: str | None
     visibility: str | None
     member_status: str
-    owner: str | None  # Also among the tests, but worth filtering in SQL.
+    owner: str | None  # Also one of the predicates, but SQL applies it first.
 
 
 def parse_list_query(query: Query) -> ListQuery:

@@ -1,8 +1,8 @@
 """Image locations: zero-copy cloning between images and volumes.
 
 An image that is given a volume snapshot clones its own volume from it. A job does this; it is
-queued in the requesting transaction and survives restarts. Each attempt has its own volume, whose
-name is valid once the image's row has it.
+queued in the requesting transaction and survives restarts. Each attempt stores a new volume name in
+the image's row before it creates that volume.
 
 The image ends up `active`, or waits for verification if a hash was supplied. It is `killed` if the
 snapshot is unavailable or the project's quota is exceeded.
@@ -43,7 +43,7 @@ READABLE_STATUSES = frozenset({states.ACTIVE, states.DELETED})
 
 
 class Location(msgspec.Struct, frozen=True):
-    """Location of an image's data: a snapshot of a volume in the volume library."""
+    """Location of an image's data: the IDs of a volume and of its snapshot."""
 
     volume_id: str
     snapshot_id: str
@@ -115,7 +115,7 @@ async def adopt(service: Service, job: Row) -> Finish:
         row = await images.get(db, job["subject_id"])
         if row is None:
             raise images.image_not_found(job["subject_id"])
-        # The volume of an earlier attempt.
+        # Delete the volume of an earlier attempt, if any.
         await job_queue.discard(db, service, row["volume_id"])
         volume_id = service.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})

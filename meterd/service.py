@@ -51,7 +51,7 @@ class Service:
     # Returns no roles for a user that has lost write access to the project.
     roles_of: RolesOf
     node: str = "localhost"
-    choices: Path | None = None  # Operator settings for which meters are collected, or None.
+    choices: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     searches: Searches = field(default_factory=Searches)

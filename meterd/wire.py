@@ -1,7 +1,7 @@
 """Wire protocol of the meter daemon, over the frames of `core.rpc.link`. Pure.
 
 The body of a call is its argument in msgpack, and the body of a reply is the result. If a result
-exceeds one frame, the client fetches each further piece with the number in the previous reply's
+exceeds one frame, the client fetches each further chunk with the number in the previous reply's
 header. Every operation is safe to retry. Failures use the format of `core.rpc.wire_error`.
 """
 

@@ -35,7 +35,7 @@ from networkd.tables.port import port_group
 
 
 class Network(msgspec.Struct, frozen=True):
-    """A network as its user sees it. `mtu` is in bytes."""
+    """A network, as returned to other services. `mtu` is in bytes."""
 
     id: str
     name: str

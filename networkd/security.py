@@ -183,7 +183,7 @@ def _comparable_value(name: str, rule: Mapping[str, Any]) -> Any:
         cidr = normalize_prefix(value)
         return None if cidr in {"0.0.0.0/0", "::/0"} else cidr
     if name == "protocol" and value is not None:
-        # Neutron accepts `ip` beside a rule without a protocol, such as the default egress rule.
+        # Neutron does not treat `ip` as a duplicate of a rule without a protocol.
         number = number_of(value, rule["ethertype"])
         return "ip" if number is None else number
     return value

@@ -55,7 +55,7 @@ def create_cluster(installation: Installation, config: Config) -> None:
 
 
 def rename_primary(installation: Installation, config: Config) -> None:
-    """Certify and list a lone primary node under the name and zone in `config`.
+    """Reissue the certificate and list entry of a one-node cluster for a new name and zone.
 
     The operation is idempotent.
     """
@@ -181,7 +181,7 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
 def is_repeated_join(roster: Membership, epoch: Epoch, member: Member) -> bool:
     """Return True if an earlier join listed this node, but never gave it a device in the ring.
 
-    A join can fail on the new machine after the first node has listed it. The operator may then
+    A join can fail on the new machine after the primary has listed it. The operator may then
     repeat the command with a new token. Name, address and zone must all be the same, so that a
     different machine with the same host name cannot replace a working node.
     """

@@ -1,7 +1,7 @@
 """Messages between node daemons, and between a node daemon and a joining node. Pure.
 
 They use the frames of `core.rpc.frame` with msgpack bodies. A peer without a certificate may call
-only AUTHORITY, JOIN and LIST.
+only `AUTHORITY`, `JOIN` and `LIST`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from core.rpc.membership import Member
 from ring.goal import Throttle
 
 OK = 0
-REFUSED = 1  # The body is a `ErrorReply`.
+REFUSED = 1  # The body is an `ErrorReply`.
 ELSEWHERE = 2  # The body is the primary node's address.
 BAD = 3
 

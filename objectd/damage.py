@@ -39,7 +39,7 @@ READS_FAILED_MAX = 64
 DEVICE_LOST_ERRNOS = frozenset(  # Read errors that mean the device or its file system is gone.
     {errno.ENODEV, errno.ENXIO, errno.ESTALE, errno.EUCLEAN, errno.EBADMSG, errno.ESHUTDOWN}
 )
-# Maximum number of items queued for repair. The tallies reveal any further damage.
+# Maximum number of items queued for repair. Partition digests reveal any further damage.
 QUEUED_MAX = 10_000
 
 

@@ -116,7 +116,7 @@ class Device(IndexedLog):
     def begin_doubt(self, promised_us: int = 0) -> None:
         """Mark the device as possibly missing registers.
 
-        The device takes part in no decisions until it has fetched all its registers again.
+        A device in this state (in doubt) does not vote until it has resynchronised its registers.
         `promised_us` is the highest clock for which other devices know it to have made a promise.
 
         Raises:
@@ -258,7 +258,7 @@ class Device(IndexedLog):
             yield scanned, None
 
     def replay(self, scanned: Scanned, front: bytes | None = None) -> None:
-        """Apply one log record. `front` is a register's summary and meta, if already known."""
+        """Apply one log record. The caller may pass a register's summary and meta from a hint."""
         self.recovered_records += 1
         body = front or b""
         if front is None and scanned.header.kind == records.REGISTER:
@@ -409,7 +409,7 @@ class Device(IndexedLog):
     # -- Writing ----------------------------------------------------------------------------------
 
     def has_space_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
-        """Return False if writing `byte_count` bytes would use the reserved `kept_bytes`."""
+        """Return False if writing `byte_count` bytes would use the reserved free space."""
         self._written_since_check += byte_count
         if self._written_since_check > SPACE_CHECK_BYTES or self._available_bytes <= kept_bytes:
             self._free_bytes = self.disk.free_bytes()

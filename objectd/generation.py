@@ -1,9 +1,9 @@
 """The sweep generation of a device, which tracks passes of the orphan sweep.
 
 A pass starts by raising the generation of every device. The new generation applies as soon as its
-log record is queued. From then on, a record that references blobs is stored only if its basis was
-read in this generation. Its newly referenced blobs must have been written or touched in this
-generation or the previous one.
+log record is queued. From then on, a record that references blobs is stored only if its parent
+record was read in this generation. Its newly referenced blobs must have been written or touched in
+this generation or the previous one.
 
 Any record that can ever reference an older blob was therefore on some device when its generation
 rose. Until the pass ends, replaced records are kept in a separate table. That table and the current
@@ -181,7 +181,7 @@ class Generation:
     def rejection_status(self, call: wire.Accept) -> int | None:
         """Return the status that rejects a record with blob references, or None.
 
-        REFUSED means that its basis was read before the generation rose and must be read again.
+        REFUSED means that its parent was read before the generation rose and must be read again.
         LATE means that its blobs may already have been swept.
         """
         if not call.flags & wire.HAS_BLOBS or not self.effective:

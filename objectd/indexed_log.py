@@ -52,7 +52,7 @@ class IndexedLog(ABC):
         self._dropping: Counter[bytes] = Counter()
         self._incoming: Counter[bytes] = Counter()
         self.rebuilding = False
-        self.unhinted: set[int] = set()  # Sealed segments that need no hint file.
+        self.unhinted: set[int] = set()  # Sealed segments already checked for a hint file.
         # Segments that cannot be compacted, with their live bytes.
         self.stuck_segments: dict[int, int] = {}
         # By segment, the bytes of state that compaction carried into it, and the time before which

@@ -262,10 +262,10 @@ class DropRanges(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Relearned(msgspec.Struct, array_like=True, frozen=True):
-    """Relearning result for a device in `doubt`.
+    """Resynchronisation result for a device in doubt, which may have lost registers.
 
     With a range, no other replica holds these names and ballots, so the device removes them.
-    Without a range, relearning is complete and the device participates again.
+    Without a range, resynchronisation is complete and the device votes again.
     """
 
     doubt: Count

@@ -20,8 +20,8 @@ PersistEpoch = Callable[[Epoch], None]
 class Placement:
     """The ring epoch in force.
 
-    `keep` stores a newer epoch durably and may raise OSError or Conflict. `least` is the lowest
-    epoch number that may be used.
+    The callback stores a newer epoch durably and may raise OSError or Conflict. `least` is the
+    lowest epoch number that may be used.
     """
 
     def __init__(self, epoch: Epoch, keep: PersistEpoch, *, least: int = 0) -> None:

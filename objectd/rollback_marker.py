@@ -1,7 +1,7 @@
 """Markers stored outside a device to detect that an older copy was restored.
 
 The markers record how often the device was opened and how far its log was synced. Neither value
-ever decreases. An older copy lacks later promises and accepts, so it must relearn them. A marker
+ever decreases. An older copy lacks later promises and accepts, so it must resynchronise. A marker
 may lag by the last seconds before a crash, but is never ahead of the synced log.
 """
 
@@ -27,7 +27,7 @@ from objectd.device import Device
 log = logging.getLogger("ringstack.objectd")
 
 UPDATE_INTERVAL_S = 10.0
-# After a minute, the data that the process opened has evidently not crashed it.
+# Marker updates (one minute) without a crash after which the index is marked as stable.
 STABLE_AFTER_UPDATES = 6
 
 
@@ -50,7 +50,7 @@ def marker_values(device: Device) -> MarkerValues:
 
 
 def doubt_older_copy(device: Device, opened: int, noted: MarkerValues) -> None:
-    """Make a newly opened device relearn its state if it is behind its markers.
+    """Make a newly opened device resynchronise if it is behind its markers.
 
     `opened` is the recorded number of times that the device was opened. An opening that the device
     could not record on a full disk is not counted.

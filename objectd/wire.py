@@ -436,7 +436,7 @@ class DeviceStatus(msgspec.Struct, array_like=True, frozen=True):
       completed rounds.
     - `low` means that free space is nearly exhausted, so deleted data should be purged soon.
     - `doubt` is 0, or the clock (µs) up to which the device may have lost registers and must
-      relearn them.
+      fetch them from other replicas.
     - `file_system` identifies devices of one machine that share `free_bytes`.
     """
 

@@ -124,7 +124,7 @@ class ArchivingStore:
             await asyncio.sleep(self._settling_s)
 
     async def _archive(self, where: ObjectName, check: Check | None) -> Archive | None:
-        """Return the archive for a write, or None if there is none or it is handled.
+        """Return the archive for a write, or None if there is none or the caller archives.
 
         Raise NotFound if the container is missing.
         """

@@ -38,9 +38,9 @@ Context = Mapping[str, Sequence[str]]
 
 # Container attributes that can restrict even users of the container's own account.
 BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
-# Listing condition values marked as unknown. Swift ACLs grant the actions below, but never on an
-# older version.
+# Condition values for a listing whose parameters the request does not choose.
 LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
+# Actions that Swift read and write ACLs grant. They never cover an older version.
 LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
 LIST_WRITES = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
 

@@ -3,7 +3,7 @@
 Each request is given an ID, routed and counted. The ID is returned as X-Trans-Id and
 x-amz-request-id, and written to the access log.
 
-Requests signed for IAM or STS go to those services, and other requests with S3 authorisation go to
+Requests signed for IAM or STS go to those services, and other requests with S3 authorization go to
 S3. Of the rest, Swift paths go to Swift, and all others to S3.
 """
 

@@ -91,7 +91,7 @@ class Epoch:
         "tables",
     )
 
-    def __init__(  # noqa: PLR0913  (one place builds them, one reads them from a file)
+    def __init__(  # noqa: PLR0913  (one argument per stored field)
         self,
         number: int,
         settings: Settings,

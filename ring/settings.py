@@ -1,7 +1,7 @@
 """Ring settings: part power, hash seed, index replica count and overload. Pure.
 
-Part power, seed and index replicas can never change, because every key would move. Overload can
-change.
+Part power and seed can never change, because every key would move. The number of index replicas can
+only grow. Overload can change freely.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Failure domain tree: root, region, zone, node, device. Pure.
 
-Every vertex below the root is a failure domain, called a *place* in the code. On each of the four
-levels, domains are numbered from 0 in name order, so equal device lists always give equal numbers.
+Every vertex below the root is a failure domain. On each of the four levels, domains are numbered
+from 0 in name order, so equal device lists always give equal numbers.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | 
     """Return the first operation on a key that cannot be linearized, or None.
 
     Raises:
-        TooWide: The search space is too large.
+        SearchLimitExceeded: The search space is too large.
     """
     few = without_unseen(operations)
     if len(few) < len(operations):

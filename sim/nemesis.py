@@ -1,4 +1,4 @@
-"""Fault injection for the simulator: crashes, power loss, partitions, slow nodes.
+"""Fault injection for the simulator: crashes, partitions, disk faults and clock jumps.
 
 All faults are healed at the end.
 """

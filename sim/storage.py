@@ -265,7 +265,7 @@ class ObjectNode:
             task.cancel()
 
     def _compare(self, device: Device) -> None:
-        """Check that a reopened device has all applied registers or is in doubt.
+        """Check that a reopened device has all applied registers or has detected a loss.
 
         Applied data was synced, so it must not vanish unnoticed. Reclaimed names are exempt,
         because none is above its range's tombstone floor.

@@ -181,7 +181,12 @@ class LifecycleRunner:
 
 
 async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:
-    """Read a version, verify its body and return its ETag. Raises NotFound or Wrong."""
+    """Read a version, verify its body and return its ETag.
+
+    Raises:
+        NotFound: The version does not exist.
+        InvariantViolation: The body does not match its record.
+    """
     stored = await store.get_object(key, version_id=version_id)
     body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()

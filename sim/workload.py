@@ -77,7 +77,7 @@ async def read_etag(store: ClusterStore, key: ObjectName) -> str:
 
     Raises:
         NotFound: The object does not exist.
-        Wrong: The body does not match its record.
+        InvariantViolation: The body does not match its record.
     """
     stored = await store.get_object(key)
     body = b"".join([bytes(piece) async for piece in store.read(stored)])

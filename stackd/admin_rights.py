@@ -30,9 +30,9 @@ def contributing_admins(identity: Identity, project_id: str, *others: Iterable[s
 
 
 def hides_values_from(definition: Row, identity: Identity, project_id: str) -> bool:
-    """Return True if an administrator's stack hides values from this non-admin caller.
+    """Return True if the caller may not see the hidden values that an administrator supplied.
 
-    User passwords are an example of such values.
+    An example is the password of a user that the stack creates. Project administrators see them.
     """
     return bool(definition.get("hiders")) and not contributing_admins(identity, project_id)
 

@@ -1,7 +1,7 @@
 """Restore orders, which describe how to restore a stack from a snapshot. Pure.
 
-An order is stored next to the template and ends when the stack is complete. It never modifies the
-user's template or properties.
+A restore order is a plan stored in the stack's definition until the stack is complete. It never
+modifies the user's template or properties.
 
 `StackDefinition.restoring` holds the snapshot `id`, the snapshot's `resources` by name, and a
 `mark` that identifies this restore attempt. With a mark, every resource that lacks the mark is

@@ -342,7 +342,7 @@ class Blobs:
 
 
 class _WriteShell:
-    """Executor of the sends of a `BlobWrite`, including late pieces after quorum.
+    """Executor of a `BlobWrite`. It keeps sending the remaining pieces after the quorum.
 
     The waiting caller creates the error on failure. An exception stored here would reference the
     whole body through its frames, and keep it in memory until the next garbage collection.

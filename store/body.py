@@ -46,8 +46,8 @@ class StoredBody(NamedTuple):
 class BodyWriter:
     """Writer of one object body.
 
-    `abandon` releases the blobs written so far. With `room`, a slow upload protects its stripes
-    from the frequent garbage collection passes that run while a device is nearly full.
+    `abandon` releases the blobs written so far. Given a `Capacity`, a slow upload protects its
+    stripes from the frequent garbage collection passes that run while a device is nearly full.
     """
 
     def __init__(

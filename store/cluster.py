@@ -148,7 +148,7 @@ class Cluster:
         self.files = SharedFiles(env)
         self.shared_buffers = SharedBufferPool(env)
         self.generation = 0  # Highest generation reported by any device.
-        # Doubts reported by devices, with the time each was first seen.
+        # When each (device ID, doubt clock) pair was first seen. See `store.repair.resync`.
         self.doubts: dict[tuple[int, int], float] = {}
         self.on_epoch: Callable[[Epoch], None] | None = None
         self._key = key
@@ -230,7 +230,7 @@ class Cluster:
             log.error("%s has a ring that cannot be read: %s", link.address, error.message)
 
     async def learn(self, number: int) -> None:
-        """Wait up to LEARN_TIMEOUT_S for epoch `number` to be installed."""
+        """Wait up to `LEARN_TIMEOUT_S` for epoch `number` to be installed."""
         deadline = asyncio.get_running_loop().time() + LEARN_TIMEOUT_S
         while self.epoch.number < number:
             left_s = deadline - asyncio.get_running_loop().time()

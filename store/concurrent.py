@@ -11,7 +11,7 @@ R = TypeVar("R")
 
 
 async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]], *, at_once: int) -> list[R]:
-    """Run `work` on every item, `at_once` at a time, and return the results in order.
+    """Call the function on every item, `at_once` at a time, and return results in order.
 
     The first failure is raised.
     """

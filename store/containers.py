@@ -289,7 +289,7 @@ class Containers:
         await self._after_update(account, container, change)
 
     async def _after_update(self, account: str, container: str, change: AttributeChange) -> None:
-        """Evict the cached record, and fence the range if BINDING attributes changed.
+        """Evict the cached record, and fence the range if versioning or Object Lock changed.
 
         Other proxies may briefly cache the old attributes, which could lose an object. The fence
         rejects their writes as stale, so they read the record again.
@@ -305,7 +305,7 @@ class Containers:
     async def delete(self, account: str, container: str, promise: Promise) -> Handle | None:
         """Delete an empty container.
 
-        Return its last handle if `promise` reported that data remains to be purged, otherwise None.
+        Return its last handle if the callback reported data left to purge, otherwise None.
         """
         for _ in range(STALE_TRIES):
             handle = await self.read(account, container)
@@ -404,7 +404,7 @@ class _Changed(PreconditionFailed):
 def _changed(old: ContainerRecord, change: AttributeChange, now_us: int) -> ContainerRecord:
     """Return the record with merged attributes.
 
-    The stage increases if a BINDING attribute changed.
+    The stage increases if the versioning or Object Lock setting changed.
     """
     attributes = names.merge_attributes(old.attributes, change)
     is_same = all(attributes.get(key) == old.attributes.get(key) for key in BINDING)

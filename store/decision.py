@@ -84,7 +84,7 @@ class OverflowNeeded(Refused):
 
 
 class TimeNeeded(Refused):
-    """Signal that a retention's end by the wall clock needs confirmation."""
+    """Signal that the wall clock shows a retention as ended, and the time must be confirmed."""
 
     def __init__(self) -> None:
         super().__init__("TimeNeeded", "the current time must be confirmed")
@@ -103,12 +103,12 @@ class Succession(ABC):
     """Base class for object mutations that may have to keep older versions.
 
     Attributes:
-        versioning: The container's versioning state, set by the store before each call.
-        moved: Blobs written for formerly inline bodies, by body.
-        aside: Names of overflow records, by encoded version.
-        fetched: Overflow records and the stamp of their blobs, by name.
-        certain_us: Confirmed time for judging lock expiry, or None until requested.
-        made: The record produced by the last call, or None if nothing remains.
+        `versioning`: The container's versioning state, set by the store before each call.
+        `moved`: Blobs written for formerly inline bodies, by body.
+        `overflow_names`: Names of overflow records, by encoded version.
+        `fetched`: Overflow records and the stamp of their blobs, by name.
+        `certain_us`: Confirmed time for checking lock expiry, or None until requested.
+        `new_record`: The record produced by the last call, or None if nothing remains.
     """
 
     def __init__(self, env: Env, check: Check | None) -> None:
@@ -167,7 +167,7 @@ class Succession(ABC):
         """Return the register entry for a new version or marker and the older versions.
 
         Raises:
-            InlineBody: The previous version's body must first become a blob.
+            `InlineBody`: The previous version's body must first become a blob.
             Refused: A locked null version would be replaced (ObjectLocked).
         """
         version_id = NULL
@@ -208,7 +208,7 @@ class Succession(ABC):
         """Strip the long fields from a version that is about to become an older one.
 
         Raises:
-            LongVersion: Its overflow record has not been written yet.
+            `LongVersion`: Its overflow record has not been written yet.
         """
         alone = versions.without_history(before)
         if alone.overflow or alone.is_marker:

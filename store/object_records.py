@@ -220,7 +220,7 @@ class ObjectRecords:
                 return outcome
 
     async def lock_time_us(self) -> int:
-        """Return the time used to judge retention expiry, or raise Unavailable."""
+        """Return the time used to check retention expiry, or raise Unavailable."""
         if "locks-by-own-clock" in self._broken:
             return self._env.wall_us()
         return await self.time.now_us()
@@ -324,7 +324,7 @@ class ObjectRecords:
         return settle()
 
     async def check_early(self, where: ObjectName, check: Check) -> None:
-        """Run `check` before the body is read. The binding check happens at the commit."""
+        """Run `check` before the body is read. The authoritative check runs at the commit."""
 
         async def use(handle: Handle) -> Stored:
             return await self._registers.read(register_of(handle, where), inline=False)

@@ -203,7 +203,7 @@ class Ranges:
     async def pages_to_merge(
         self, call: wire.ListCall, summary: type[S]
     ) -> tuple[Mapping[int, wire.Page[S]], Majority]:
-        """Fetch the same page from all prompt replicas, and at least a majority.
+        """Fetch the same page from a majority, and from any other replica that responds soon.
 
         Also return the majority rule. The third response is worth a short wait, because a row held
         by two of three replicas needs no register read.

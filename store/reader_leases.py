@@ -91,7 +91,7 @@ class Stream(Generic[T]):
 class Readers:
     """Registry of this process's reads, with access to all processes' leases.
 
-    Replaced blobs are kept for `delay_s`, or less when `room` reports low space.
+    Replaced blobs are kept for `delay_s`, or less when space is low.
     """
 
     def __init__(

@@ -57,7 +57,7 @@ class Reaper:
     """A queue of manifests, each with the time at which its blobs may be dropped.
 
     `being_read` returns the first blob IDs of the bodies being read, and may raise Unavailable.
-    Without `room`, space is never considered low.
+    Without a `Capacity`, space is never considered low.
     """
 
     def __init__(

@@ -127,7 +127,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
         older: The older versions, packed by `store.versions`.
         older_count: The number of older versions.
         older_size: Their total size in bytes.
-        aside: Name of the overflow record that holds the rest of this version.
+        overflow: Name of the overflow record that holds the rest of this version.
         below_null: The version was older than the null version that was last deleted.
     """
 

@@ -125,7 +125,7 @@ def envelope_of(value: QuorumValue) -> Envelope:
 
 
 def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
-    """Convert a quorum value and its envelope to a Stored record."""
+    """Convert a quorum value and its envelope to a `Stored`."""
     state = value.state
     if state.ballot == ZERO:
         return ABSENT

@@ -460,8 +460,7 @@ class Registers:
     def _has_older_copies(replicas: Replicas, register: Register, replies: Replies) -> bool:
         """Return True if any responding replica was restored from an older copy.
 
-        Such replicas are notified, and take no part in decisions until they have relearned their
-        data.
+        Such replicas are notified, and do not vote until they have resynchronised their data.
         """
         targets, majority, config = replicas
         if len(majority.sets) > 1:

@@ -47,7 +47,7 @@ class SharedBuffer:
         return frame
 
     def end(self) -> None:
-        """End the loan. No further device will be given this buffer."""
+        """Return the buffer to the pool. It will not be sent to any further device."""
         self._pool.release(self._memory, unused=not self._readers)
 
 
@@ -58,14 +58,14 @@ class SharedBufferPool:
         self._env = env
         self._free: list[SharedMemory] = []
         self._in_use = 0
-        self._recently_used = False  # Whether a buffer was lent since the last idle check.
+        self._recently_used = False  # Whether a buffer was used since the last idle check.
         self._timer: asyncio.TimerHandle | None = None
         # Addresses of objectds that cannot access the shared memory.
         self.unsupported: set[str] = set()
 
     @property
     def buffer_count(self) -> int:
-        """Number of stripe buffers, lent or free."""
+        """Number of stripe buffers, in use or free."""
         return self._in_use + len(self._free)
 
     def reach(self, link: Link) -> bool:
@@ -93,7 +93,7 @@ class SharedBufferPool:
         return SharedBuffer(self, memory, put)
 
     def release(self, memory: SharedMemory, *, unused: bool) -> None:
-        """Reclaim the buffer of a finished loan, or abandon it if it may be in use."""
+        """Take a buffer back for reuse, or abandon it if an objectd may still be reading it."""
         self._in_use -= 1
         if not unused:
             memory.close(unused=False)

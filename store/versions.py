@@ -72,7 +72,7 @@ def merge_overflow(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
 
 
 def restrip_overflow(changed: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
-    """Strip a changed full version again, so that merging `rest` reproduces it."""
+    """Strip a changed full version again, so that merging its overflow record restores it."""
     long = _long(rest)
     overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
     removed = dict.fromkeys(long.keys() - changed.attributes.keys(), REMOVED)
@@ -151,7 +151,7 @@ def changed(
     is_meant: Callable[[ObjectRecord], bool],
     change: Callable[[ObjectRecord], ObjectRecord],
 ) -> ObjectRecord | None:
-    """Apply `change` to the newest version matching `is_meant`, or return None."""
+    """Apply `change` to the newest version that matches the predicate, or return None."""
     if is_meant(record):
         return change(record)
     versions = history(record)
@@ -163,7 +163,7 @@ def changed(
 
 
 def without(record: ObjectRecord, gone: ObjectRecord) -> ObjectRecord | None:
-    """Return the record without the version `gone`, or None if nothing remains."""
+    """Return the record without the given version, or None if nothing remains."""
     return joined(
         [version for version in history(record) if version is not gone and version != gone]
     )

@@ -20,7 +20,7 @@ ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1
 FEW_SLOTS = 8
 ZERO_RUN_BLOCKS = 16
-# Maximum zero stretches in one write to a batch.
+# Maximum number of zero runs in one write to a batch.
 WRITE_ZERO_RUNS_MAX = DATA_BLOCKS_MAX // ZERO_RUN_BLOCKS + 1
 _ZEROS = bytes(ZERO_RUN_BLOCKS * BLOCK_BYTES)
 
@@ -140,8 +140,8 @@ def _should_avoid_copy(data: memoryview) -> bool:
 def cut_zeros(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
     """Split whole blocks into (block, count, is_zero) runs.
 
-    Zero runs consist of aligned all-zero stretches of ZERO_RUN_BLOCKS blocks, which need not be
-    stored. The check is cheap, because a stretch with data usually differs in its first bytes.
+    Zero runs consist of aligned all-zero groups of ZERO_RUN_BLOCKS blocks, which need not be
+    stored. The check is cheap, because a group with data usually differs in its first bytes.
     """
     stretches: list[tuple[int, int, bool]] = []
     at, end = block, block + len(data) // BLOCK_BYTES

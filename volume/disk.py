@@ -22,7 +22,7 @@ from volume.state import State, grown
 from volume.writer import Writer
 
 CONFIRMED_S = 0.25  # How long reads may rely on the last ownership check.
-UNNOTICED_S = 0.3  # Wait after a takeover, which exceeds CONFIRMED_S on any reader's clock.
+UNNOTICED_S = 0.3  # Wait after a takeover, until any reader's ownership check has expired.
 
 
 def blocks_of(offset: int, length: int) -> tuple[int, int]:
@@ -32,7 +32,7 @@ def blocks_of(offset: int, length: int) -> tuple[int, int]:
 
 
 def window_of(context: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
-    """Build the read window for a recovered log."""
+    """Build the `Window` that reads a recovered log."""
     tuning = context.tuning
     reader = Reader(context.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
     return Window(
@@ -141,7 +141,7 @@ class ViewDisk:
 
     @property
     def window(self) -> Window:
-        """The window used for reading."""
+        """The `Window` used for reading."""
         return self._window
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
@@ -237,7 +237,7 @@ class LogDisk:
 
     @property
     def window(self) -> Window:
-        """The window used for reading."""
+        """The `Window` used for reading."""
         return self._window
 
     def _on_committed(self, entry: Entry) -> None:

@@ -144,7 +144,7 @@ class Maintenance:
             log.warning("could not free the dead data of volume %s: %s", self._row.volume, error)
 
     def _small(self, least: int) -> list[int]:
-        """Return the oldest small objects to merge, if there are at least `least`."""
+        """Return the oldest small objects to merge, or none if there are too few."""
         tuning, ledger = self._context.tuning, self._progress.ledger
         below = self._progress.position - tuning.window
         candidates = ledger.small(tuning.small_blocks, above=self._highest_pin, below=below)
@@ -435,7 +435,7 @@ class Maintenance:
             await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s)))
 
     async def _collect(self, least: int) -> bool:
-        """Copy live blocks out of the emptiest objects, or out of `least` small ones.
+        """Copy live blocks out of the emptiest objects, or out of small ones if enough exist.
 
         Return False if nothing was copied. The source objects are dead once the copy is committed.
         """

@@ -1,8 +1,9 @@
 """The volume library's interface to the object store, and its implementation.
 
 Each volume uses one container in a reserved account that the S3 and Swift APIs cannot name. Entries
-and checkpoints are written once. `add` rejects an existing name, which guarantee G2 makes a
-consensus. The state is replaced by compare-and-swap on its tag.
+and checkpoints are written once. `add` rejects an existing name, and the store is linearizable,
+so exactly one of several competing writers succeeds. The state is replaced by compare-and-swap on
+its tag.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ class Reader:
         return piece is not None and piece.inline is not None
 
     def remember(self, row: Row, entry: Entry, body: bytes) -> None:
-        """Cache a small object just stored, which the collector at least will soon read."""
+        """Cache a small object that was just stored, because compaction will soon read it."""
         number = entry.sequence
         name = entry_name(row, number)
         self._cache_piece(number, Piece(row.volume, name, len(body), DATA_MARK, "", body, entry))

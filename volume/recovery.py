@@ -89,7 +89,7 @@ class Recovery:
     async def located_entry(
         self, finding: Awaitable[Piece], row: Row, sequence: int
     ) -> LocatedEntry | None:
-        """Return an entry with its object, which `finding` looks up, or None."""
+        """Await an object lookup and return the entry with its object, or None if missing."""
         try:
             piece = await finding
             if isinstance(piece.handle, Entry):

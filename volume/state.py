@@ -100,7 +100,7 @@ class State(msgspec.Struct, array_like=True, frozen=True):
     retention_s: int = 0
     key_id: str = ""
     deleted: bool = False
-    # Earlier positions still need the parent. 0 means that the end of the log does too.
+    # Position at which the clone was flattened, or 0. Earlier positions still need the parent.
     flattened: int = 0
     reverts: tuple[Revert, ...] = ()
     owner: str = ""

@@ -29,7 +29,7 @@ BRANCH_ID_BYTES = 8
 
 
 class Closed(NamedTuple):
-    """The entries after the known end, finishing with the new END, and the new end."""
+    """Result of closing a branch: the entries up to its END entry, and the new end of the log."""
 
     entries: list[Entry]
     end: LogEnd

@@ -133,7 +133,7 @@ class Writer:
         return WriteAcceptance.YES
 
     def _put_sparsely(self, block: int, data: memoryview) -> None:
-        """Buffer blocks in one batch, recording long zero stretches as holes."""
+        """Buffer blocks in one batch, recording long runs of zeros as holes."""
         cut = cut_zeros(block, data)
         if not any(zero for _, _, zero in cut):
             self.put_now(block, data)

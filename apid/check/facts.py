@@ -48,7 +48,7 @@ OBSERVED: Mapping[str, str] = {
     "machine": "server_id, host, power",
     "plugged": "server_id, host, device_id",  # Attachments and ports that a guest has.
     "data": "id, service, size",  # Volumes in the ring.
-    "pin": "volume_id, id",  # Pinned positions of those volumes.
+    "pin": "volume_id, id",  # Pins (retained snapshots) of those volumes.
     "backup": "id",  # Backups with an existing manifest.
     "node": "name",  # Nodes with a responding block daemon; "" is the API's node.
     "export": "id, volume_id, node, read_only, clients",

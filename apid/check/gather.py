@@ -36,7 +36,7 @@ async def gather(service: BlockService) -> Gathered:
     """Collect all facts for a consistency check.
 
     A resource's row is created before its data and deleted after it, so the ring is read before the
-    rows. The second check (see `compare`) looks again for data that the ring lacked.
+    rows. The second check (see `compare`) finds any data that was created in between.
 
     Raises:
         Unavailable: The ring does not respond.

@@ -72,7 +72,7 @@ class Services(NamedTuple):
         return RequestContext(self.block.policy, SERVICE)
 
 
-# The second argument is the row of a difference.
+# The second argument is the row that the rule's query returned (`Difference.about`).
 Repairer = Callable[[Services, Any], Awaitable[None]]
 
 
@@ -173,7 +173,7 @@ async def remove_data(services: Services, about: Row) -> None:
 
 
 async def remove_position(services: Services, about: Row) -> None:
-    """Queue a job that unpins a position pinned internally by block storage."""
+    """Queue a job that deletes a pin that block storage created for internal use."""
     async with services.write(about["for_id"]) as db:
         await blockd.db.job_queue.add(
             db,

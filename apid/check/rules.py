@@ -41,7 +41,7 @@ VIEWS: Mapping[str, str] = {
     "has_address": """
         SELECT port_id, address FROM network_address UNION ALL
         SELECT port_id, floating_ip_address FROM network_floatingip WHERE port_id IS NOT NULL""",
-    # Positions that block storage pins internally, and the resource that each is for.
+    # Pins that block storage creates internally, and the resource that each is for.
     "own_pin": """
         SELECT p.volume_id, p.id AS pin, substr(p.id, instr(p.id, '-') + 1) AS for_id
         FROM seen.pin p JOIN seen.data d ON d.id = p.volume_id

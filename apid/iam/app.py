@@ -187,7 +187,7 @@ def open_iam(authority: Authority, installation: Installation, config: Config) -
 def create_app(authority: Authority, policy: Policy, service: Service, address: str) -> App:
     """Create the application for IAM or STS.
 
-    `address` (`http://host:port`) is the default for requests that do not name one.
+    `address` (`http://host:port`) is used in links if a request has no valid Host header.
     """
     api = QueryApi(authority, service)
     return App(

@@ -24,7 +24,8 @@ class ClusterState(NamedTuple):
     epoch: Epoch
     tables: Mapping[int, Table]
     state: State
-    doubts: Mapping[int, int]  # As reported by `store.repair.resync`.
+    # By device ID; nonzero while the device resynchronises (`store.repair.resync`).
+    doubts: Mapping[int, int]
     statuses: Mapping[int, DeviceStatus] = MappingProxyType({})
     repair_bytes_s: float = 0.0
 
@@ -72,7 +73,7 @@ def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:
 
     def size(move: Move) -> int:
         total = 0
-        # The move adds a copy to data that now has fewer.
+        # A move in a new, wider table adds a replica to data that currently has fewer.
         added = move.width not in epoch.tables
         for policy in epoch.policies:
             if not (0 < policy.replicas < move.width if added else policy.width == move.width):

@@ -35,7 +35,7 @@ WEIGHT_DEFAULT = 100.0
 
 
 class NewDevice(NamedTuple):
-    """A request for a new device. An empty name or address selects the next one."""
+    """A request for a new device. An empty name or address is generated automatically."""
 
     node: str
     path: str
@@ -253,7 +253,7 @@ def _check_lost(installation: Installation, device: Device, voices: QuorumStatus
         )
     if installation.exists and device.node == installation.config().node:
         directory = installation.device_path(device.path)
-        if os.path.exists(directory / IDENTITY):  # noqa: PTH110  (a broken disk raises nothing here)
+        if os.path.exists(directory / IDENTITY):  # noqa: PTH110  (must not raise on EIO)
             raise Conflict(
                 "NotLost",
                 f"{directory} still holds a device, but a new device needs an empty "
@@ -262,7 +262,7 @@ def _check_lost(installation: Installation, device: Device, voices: QuorumStatus
 
 
 def staged_ring(store: RingStore) -> Draft:
-    """Return the staged draft, adding any missing copies if the ring is in use.
+    """Return the staged draft. If the ring is in use, raise its replica count where possible.
 
     Only the primary node has staged changes.
     """

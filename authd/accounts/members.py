@@ -154,7 +154,7 @@ async def delete(db: Connection, service: Service, row: Row) -> None:
 async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -> None:
     """Invalidate the cached permissions of all keys of an account.
 
-    An account has at most one such revocation event.
+    This adds a revocation event for the account, and replaces any earlier one.
     """
     same = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
     await rows.delete(db, revocation, *same)

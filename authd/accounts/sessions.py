@@ -1,4 +1,4 @@
-"""Temporary keys.
+"""Temporary access keys, as issued by AWS STS.
 
 The encrypted session token holds all state, so nothing is stored or purged.
 

@@ -1,1 +1,1 @@
-"""The identity service's HTTP API, with one module and `ROUTES` per resource type."""
+"""The identity service's HTTP API, with one module per resource type."""

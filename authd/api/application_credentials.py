@@ -147,7 +147,10 @@ class ApplicationCredentials:
         return body
 
     async def _check_delegation(self, db: Connection, call: ApiRequest, *, change: bool) -> None:
-        """Reject delegated callers, except unrestricted application credentials."""
+        """Reject delegated callers other than application credentials.
+
+        If `change` is true, the caller's application credential must also be unrestricted.
+        """
         own_id = call.identity.application_credential_id
         if own_id and change:
             change = not (await application_credentials.get(db, own_id))["unrestricted"]

@@ -19,7 +19,7 @@ TABLE = grants.TABLE
 async def list_available(
     db: Connection, user_id: str, target: str, groups: Iterable[str] = ()
 ) -> list[Row]:
-    """Return the projects or domains (per `target`) that a user can scope to, by ID.
+    """Return the projects or domains (per `target`) that a user can scope to, sorted by ID.
 
     `groups` holds the IDs of federated groups. Every console page calls this function, so the
     number of SQL statements does not grow with the number of projects.

@@ -147,7 +147,7 @@ async def effective(
     *,
     group_ids: Collection[str] = (),
 ) -> list[Row]:
-    """Return a user's effective roles on a target, including implied ones, by name.
+    """Return a user's effective roles on a target, including implied ones, sorted by name.
 
     `group_ids` lists additional temporary groups, such as those of a federated login.
     """

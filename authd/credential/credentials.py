@@ -104,7 +104,7 @@ async def list_user_ids(db: Connection) -> list[str]:
 
 
 async def list_for_users(db: Connection, user_ids: Sequence[str], kind: str | None) -> list[Row]:
-    """Return the users' encrypted credentials by ID, optionally of one type only."""
+    """Return the users' encrypted credentials, sorted by ID, optionally of one type only."""
     credential_rows: list[Row] = []
     for start in range(0, len(user_ids), USER_BATCH_SIZE):
         statement = sa.select(TABLE).where(

@@ -59,7 +59,7 @@ class Hasher:
         )
 
     def check_capacity(self, source: LoginSource) -> None:
-        """Raise a 429 Fault if `verify` would."""
+        """Raise a 429 Fault if the source has too many queued requests."""
         self._queue.check_capacity(source, familiar=source in self._known_addresses)
 
     async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:

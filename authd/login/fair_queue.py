@@ -62,7 +62,10 @@ def _path(source: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
 
 
 class FairQueue:
-    """A fixed number of slots with a fair wait queue."""
+    """A fixed number of slots with a fair wait queue.
+
+    In all methods, `familiar` is True if the source has authenticated successfully before.
+    """
 
     def __init__(self, places: int) -> None:
         self._free = places

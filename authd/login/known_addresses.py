@@ -1,4 +1,4 @@
-"""Addresses with a successful login, which attackers elsewhere cannot lock out. Pure.
+"""Addresses from which a user has logged in, which are exempt from account lockout. Pure.
 
 Guessing a user's password fills the queue and triggers a lockout (`authd.login.logins`). Neither
 affects the user at a known address, which has a separate queue and failure count. The state is in

@@ -65,8 +65,8 @@ async def _record_attempt(
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
 
-    The result is False for a locked account, even if the password matches. `familiar` holds the
-    failure count of an address at which the user is known.
+    The result is False for a locked account, even if the password matches (`fits`). If the user
+    has logged in from this address before, the address's separate failure count is updated too.
     """
     settings, now_us = service.settings, service.now_us()
     if user is not None and password_rules.inactive(settings, user, now_us):

@@ -1,6 +1,6 @@
 """Storage of revocations, written in the transaction that causes them.
 
-Followers read them in order.
+Followers, which are the other processes that validate tokens, read the revocations in order.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from core.sql.database import Connection, Database
 
 BATCH = 1000
 PER_PARENT_MAX = 1000  # Every service holds each revocation in memory for a day.
-Mark = tuple[str, str]  # See core/auth/revocation.py.
+Mark = tuple[str, str]  # The (kind, key) of a revocation; see core/auth/revocation.py.
 AFTER = (  # Runs after each transaction.
     sa.select(*(revocation.c[name] for name in Revocation._fields))
     .where(revocation.c.number > sa.bindparam("after"))
@@ -43,9 +43,9 @@ async def add_under_parent(
 ) -> None:
     """Revoke one token, key or trust of a type that clients can create at will.
 
-    `parent` is the mark that covers everything the caller can revoke, such as a user or the trust
-    in use. After `PER_PARENT_MAX` revocations under one parent, each further call revokes the whole
-    parent.
+    `parent` is the (kind, key) that covers everything the caller can revoke, such as a user or the
+    trust in use. After `PER_PARENT_MAX` revocations under one parent, each further call revokes
+    the whole parent, which bounds the number of stored revocations.
     """
     name = "/".join(parent)
     if await rows.count(db, revocation, revocation.c.parent == name) >= PER_PARENT_MAX:
@@ -56,7 +56,7 @@ async def add_under_parent(
 
 
 def parent_mark_of(identity: Identity) -> Mark:
-    """Return a token's parent mark: its trust, application credential or user."""
+    """Return the (kind, key) of a token's trust, application credential or user."""
     if identity.trust_id:
         return TRUST, identity.trust_id
     if identity.application_credential_id:

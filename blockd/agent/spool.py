@@ -13,7 +13,7 @@ empty, so flushing every write costs no file I/O. A replay thus restores a state
 acknowledgement. It is restartable, as the files record each log entry's changes.
 
 A record is (kind, round, offset, length, checksum) and data. Long data is written before its
-header, so it needs no checksum. A flushed file is overwritten in a new round, because truncation
+header, so it is not checksummed. A flushed file is overwritten in a new round, because truncation
 would slow other syncs. Reading stops at the first torn record or one from another round.
 """
 
@@ -69,7 +69,7 @@ class Record(NamedTuple):
 
 
 def encode_record(record: Record, turn: int) -> bytes:
-    """Return the header of a record for round `turn` of a file."""
+    """Return the header of a record for the given round of a file."""
     checksum = _checksum(record, turn)
     return RECORD.pack(MAGIC, record.kind, turn, record.offset, record.length, checksum)
 

@@ -268,7 +268,7 @@ class Snapshots:
             if row["group_snapshot_id"] is not None:
                 raise bad_request(f"Invalid snapshot: {row['id']} must not be part of a group.")
             volume = await volumes.get(db, row["volume_id"])
-            # The snapshot could never be found again.
+            # Its pin is on the replaced library volume, so it could never be managed again.
             if volume["engine_id"] != row["engine_id"]:
                 raise bad_request("The volume was reimaged after the snapshot was created.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])

@@ -202,7 +202,7 @@ class VolumeTypes:
         return {"volume_type": format_volume_type(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
-        """Show a type."""
+        """Show a volume type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"volume_type": format_volume_type(call, row)}

@@ -1,6 +1,6 @@
 """Queue of background jobs for block storage, built on core/jobs/queue.py.
 
-All functions run inside the caller's transaction.
+Functions that take `db` run inside the caller's transaction.
 """
 
 from __future__ import annotations
@@ -64,9 +64,9 @@ async def add(
 async def add_followup(
     db: Connection, service: Service, before: Row, kind: str, subject_id: str, **parameters: Any
 ) -> None:
-    """Queue a follow-up job for the requester of the job `before`.
+    """Queue a follow-up job for the requester of an earlier job.
 
-    Call this in the transaction that finishes `before`.
+    Call this in the transaction that finishes the earlier job.
     """
     requester = Requester(before["project_id"], before["user_id"], before["request_id"])
     now_us, job_id = service.now_us(), service.new_id()

@@ -104,7 +104,7 @@ class Export:
             self._writes_released.set()
 
     def end(self) -> None:
-        """Wake all waiting requests after the export's clients have been disconnected."""
+        """Mark the export as ended, which fails all requests that wait in `admit`."""
         self._ended.set()
         self._writes_released.set()
 

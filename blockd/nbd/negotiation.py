@@ -61,7 +61,10 @@ Find = Callable[[str], Offer | None]
 
 
 class Negotiation:
-    """Handshake state of one connection. `listed` returns the exports that this client may list."""
+    """Handshake state of one connection.
+
+    The two callbacks find an export by name, and list the exports that this client may see.
+    """
 
     def __init__(
         self, find: Find, listed: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
@@ -100,7 +103,7 @@ class Negotiation:
         Once `agreed` is set, `rest()` returns the bytes that followed the last option.
 
         Raises:
-            Broken: The client violated the protocol.
+            ProtocolViolation: The client violated the protocol.
         """
         self._buffer += data
         reply = bytearray()

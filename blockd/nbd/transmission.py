@@ -57,7 +57,7 @@ WRITING = frozenset({Command.WRITE, Command.TRIM, Command.WRITE_ZEROES})
 class Transmission(asyncio.BufferedProtocol):
     """Protocol for one connection after its handshake.
 
-    `gone` is called once the connection is closed and no requests are in flight.
+    The callback runs once the connection is closed and no requests are in flight.
 
     `outlives` is True if the client runs on another machine and so survives a crash of this one.
     Its next flush would then vouch for all acknowledged writes, so every write is treated as FUA.

@@ -26,7 +26,7 @@ class WriterChanged(Refused):
 async def owner_of(volumes: Volumes, volume_id: str) -> str:
     """Return the owner of a volume's last attachment, or "" if it does not exist.
 
-    A job that overwrites the volume is accepted only for the data of that owner.
+    A job that overwrites the volume records this owner, and fails if the owner has changed.
     """
     with suppress(NotFound):
         return (await volumes.describe(volume_id)).owner
@@ -37,14 +37,14 @@ async def last_writer(volumes: Volumes, volume_id: str, *owners: str | None) -> 
     """Return a volume's last writer, after confirming this job attempt's lease.
 
     An operation fenced with `after` set to this writer cannot overwrite the writes of a later
-    attempt. Nor can it overwrite those of a user that saw the job complete.
+    attempt. Nor can it overwrite data that a user wrote after the job completed.
 
     After a database restore, the job may have completed long ago. The last owner must therefore be
     in `owners`: the owner when the job was accepted, or an earlier attempt. None in `owners` skips
     this check, because earlier releases did not record the owner.
 
     Raises:
-        WrittenSince: Another owner has attached the volume.
+        WriterChanged: Another owner has attached the volume.
     """
     info = await volumes.describe(volume_id)
     await confirm()

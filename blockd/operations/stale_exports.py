@@ -43,7 +43,7 @@ async def _find_stale(service: Service, node: str) -> set[str]:
 
 
 async def close_stale(service: Service, before: Mapping[str, set[str]]) -> dict[str, set[str]]:
-    """Return the stale exports of each node, and close those also found in `before`.
+    """Return the stale exports of each node, and close those that were already stale.
 
     An export must be stale in two consecutive passes, because a client may be reconnecting.
     """

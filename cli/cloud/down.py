@@ -50,7 +50,7 @@ def clean_up_leftovers(installation: Installation) -> None:
     """Run the supervisor's final cleanup of guests and networks.
 
     Raises:
-        Conflict: Another process is in the way of the cleanup.
+        Conflict: A daemon from an earlier start has not exited.
         Unavailable: Some guests or networks could not be stopped.
     """
     from cli.cloud.up import wait_for_leftovers

@@ -426,10 +426,7 @@ def explicit_options() -> dict[str, object]:
 
 
 def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> None:
-    """Raise Conflict if an option differs from a setting that is fixed at creation.
-
-    A port of 0 matches any port.
-    """
+    """Raise Conflict if an option differs from a setting that is fixed at creation."""
     for option, setting in SETTLED.items():
         requested, current = cli_options.get(option), getattr(config, setting)
         if (

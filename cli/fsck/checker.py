@@ -68,6 +68,7 @@ class Checker:
         self._targets: dict[int, Target] = {}
         self._names = {device.id: device.name for device in cluster.epoch.devices}
         self._ranges: dict[bytes, set[int]] = defaultdict(set)
+        # Per range, the device whose records are checked, or -1 if the replicas disagree.
         self._speakers: dict[bytes, int] = {}
         self._pieces: dict[bytes, Pieces] = {}
         self._uncertain: dict[tuple[bytes, bytes], maintenance_wire.ReferencingRecord] = {}

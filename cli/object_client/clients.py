@@ -4,7 +4,7 @@ Both have the same methods, so each benchmark is written once: `put`, `get`, `he
 `list`, `page` (one unparsed listing request), `stream` (a chunked download) and `create_container`.
 Bodies are bytes or iterators of bytes.
 
-Requests return the Answer for any status, so that errors can be counted. `Answer.expect()` raises
+Requests return a Response for any status, so that errors can be counted. `Response.expect()` raises
 `Failed` for a bad status.
 
 Open a client with `async with S3Client(endpoint, access_key, secret_key, "us-east-1") as client`.

@@ -413,7 +413,7 @@ def attached(installation: Installation, name: str) -> Attached | None:
     """Return the local attachment of the volume that currently has this name or ID.
 
     Names can change and be reused, so the API resolves them. Raises the same errors as
-    `Cloud.find`.
+    `VolumeClient.find`.
     """
     by_volume_id = {
         attachment.volume_id: attachment

@@ -52,10 +52,10 @@ class DaemonSpec(NamedTuple):
         late: If True, the daemon starts after the others are ready, and startup does not wait for
             it.
         cleanup: The module and arguments to run after the final stop.
-        thrifty: If True, the daemon returns freed memory immediately, which is too slow for daemons
-            that move data.
-        outlasts: The stop order among daemons of the same order.
-        recovers: If True, log recovery may take any time and does not block startup.
+        low_memory: If True, the daemon returns freed memory immediately, which is too slow for
+            daemons that move data.
+        stop_order: Among daemons of the same `order`, those with a lower value stop first.
+        replays_log: If True, log recovery may take any time and does not block startup.
     """
 
     name: str

@@ -36,7 +36,7 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
         return response["return"]
 
     def is_used(node: str) -> bool:
-        """Return True if the disk uses a connection node, and delete the node if unused."""
+        """Delete a connection node unless the disk uses it. Return True if it is in use."""
         if all(
             block_node["node-name"] != node for block_node in execute("query-named-block-nodes")
         ):

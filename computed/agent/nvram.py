@@ -1,7 +1,7 @@
 """Copies of guests' UEFI variables in the API, so that they move with a server.
 
-The variables include the boot entries. Disks are on the ring, so this is the only host file that a
-guest may need to start on another host.
+The variables include the boot entries. Disks are in shared storage, so this is the only host file
+that a guest may need to start on another host.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 replans. Every step is idempotent, so replanning after a crash yields the remaining steps.
 
 A guest that powered itself off stays off. A guest is started only if it has a pending start or
-reboot order, does not exist, or has crashed, as after a power cut.
+reboot command, does not exist, or has crashed, as after a power cut.
 
 Guests and devices that the desired state does not mention are left alone.
 """

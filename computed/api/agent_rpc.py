@@ -73,8 +73,7 @@ class HostCalls:
     async def poll_desired_state(self, call: ApiRequest) -> ApiResponse:
         """Long-poll for the desired state of all servers on a host.
 
-        Return when its version differs from the `known_version` query parameter, or after `wait_s`
-        seconds.
+        Return when its version differs from the `seen` query parameter, or after `wait_s` seconds.
         """
         host = _host(call)
         known_version = call.query.get("seen") or ""

@@ -382,8 +382,7 @@ class Usage:
     async def audit(self, call: ApiRequest) -> dict[str, Any]:
         """Return an empty audit log.
 
-        No audit task runs, because hosts report immediately and their servers are recorded in the
-        database.
+        There is no periodic audit task: usage is computed from the server rows on request.
         """
         call.allow()
         return {"instance_usage_audit_logs": self._log(self._service.now_us())}

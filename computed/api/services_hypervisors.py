@@ -62,7 +62,7 @@ async def get_host_or_404(db: Connection, name: str) -> Row:
 
 
 class Services:
-    """Handlers for compute services: one per host, plus those in this process."""
+    """Handlers for compute services: one per host, plus the scheduler and the conductor."""
 
     def __init__(self, service: Service) -> None:
         self._service = service

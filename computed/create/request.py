@@ -259,7 +259,7 @@ def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
 
 
 def default_blank_disks(requested: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
-    """Return the flavor's blank disks that the request does not lay out itself.
+    """Return the flavor's ephemeral and swap disks that the request does not override.
 
     This function is pure.
 
@@ -444,7 +444,10 @@ def _kind_and_bus(mapping: Row, properties: Mapping[str, Any], *, local: bool) -
 
 
 def _blank_local(guest_format: str, size: int, flavor: Row) -> Row:
-    """Return size and format of a local disk. `size` is MiB for swap, else GiB; 0: the flavor's."""
+    """Return the size and file system columns of a blank local disk.
+
+    `size` is in MiB for swap and in GiB otherwise. A size of 0 selects the flavor's size.
+    """
     if guest_format != local_disks.SWAP:
         size_gb = size or flavor["ephemeral_gb"]
         return {"size_gb": size_gb, "filesystem": local_disks.filesystem(guest_format)}

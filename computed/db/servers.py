@@ -78,7 +78,7 @@ def notify_host(db: Connection, service: Service, host: str | None) -> None:
 
 
 async def change(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
-    """Update a server's columns and `updated_us`, and notify its resulting host."""
+    """Update a server's columns and `updated_us`, and notify the host that it is then on."""
     if not ACCOUNTED.isdisjoint(columns):
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
@@ -123,7 +123,7 @@ def check_unlocked(call: ApiRequest, row: Row) -> None:
 def is_built(row: Row) -> bool:
     """Return True if a server has ever launched or its host is instructed to create it.
 
-    The resources that any other server holds are released. This function is pure.
+    A failed server that was never built gets its resources released. This function is pure.
     """
     return bool(row["launched_us"] or row["present"])
 

@@ -23,7 +23,7 @@ from core.rpc.service_client import ServiceLink
 REQUEST_TIMEOUT_S = 10.0
 QUIESCE_S = (
     FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + REQUEST_TIMEOUT_S
-)  # A request may queue behind the other verb.
+)  # A freeze may have to wait for a thaw, or a thaw for a freeze.
 
 
 def check(reply: Reply, operation: str) -> Any:

@@ -2,7 +2,7 @@
 
 A row is written before a server or device is first sent to a host, and stays until the host reports
 it gone. A database restored from an older backup has no rows for anything created since, so it
-never orders those removed.
+never requests their removal.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
             await rows.update_where(db, TABLE, {"devices": devices}, *same)
         else:
             await rows.insert(db, TABLE, {"id": service.new_id(), **key, "devices": devices})
-    # The version that the host last settled on no longer proves that an item is gone.
+    # Clear the version of the host's last idle report, so that the next one is processed.
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 
 

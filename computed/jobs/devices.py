@@ -199,7 +199,7 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
 
 
 async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
-    """Replace the flavor's swap disk if the new flavor has more: a swap header fixes the size."""
+    """Replace the swap disk if the new flavor has more swap, because its header has the size."""
     for disk in await job.disks():
         formatted = disk["source_id"] == "swap" and disk["filesystem"]
         if not formatted or disk["filesystem"]["size_mb"] >= flavor["swap_mb"]:
@@ -286,7 +286,7 @@ async def record_attached(
 ) -> None:
     """Complete the attachments that a host reports as plugged.
 
-    This applies even if the job that waited for them has given up.
+    This applies even if the job that waited for them has failed.
     """
     disks, server = servers.DISKS, servers.TABLE
     server_ids_query = sa.select(server.c.id).where(server.c.host == host)
@@ -323,7 +323,7 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
 
 
 async def reserve_disk(job: ServerJob, disk: Row) -> None:
-    """Keep a volume attached to a server without a host, so that no other can take it."""
+    """Keep a volume attached to a server without a host, so that it stays reserved."""
     is_parked = disk["connection"] is not None and disk["connection"].get("at") == NO_HOST
     if disk["volume_id"] is None or (is_parked and disk["plugged"]):
         return

@@ -248,8 +248,8 @@ async def delete_unfinished_image(
 ) -> None:
     """Delete an unfinished image and the snapshots taken for it.
 
-    An image that already has its contents is kept unless `done` is set, because users wait only for
-    that before deleting the server.
+    An image that already has its contents is kept unless `done` is set, because users may delete
+    the server as soon as the image is active.
     """
     remove = service.images.delete if done else service.images.delete_if_incomplete
     await remove(db, job_params["image_id"])

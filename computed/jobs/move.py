@@ -1,6 +1,6 @@
 """Jobs that resize, migrate, evacuate, shelve and unshelve servers.
 
-Disks are stored on the ring, so their data never moves.
+Disks are in shared storage, so their data never moves.
 """
 
 from __future__ import annotations

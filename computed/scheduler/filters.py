@@ -115,7 +115,7 @@ def is_in_zone(host: HostView, spec: RequestSpec) -> str:
 def has_capacity(host: HostView, spec: RequestSpec) -> str:
     """Reject a host with too few free vCPUs or too little free memory.
 
-    Disk space is not checked, because disks are stored on the ring.
+    Disk space is not checked, because disks are in shared storage.
     """
     short: list[str] = []
     for name, unit in UNITS.items():

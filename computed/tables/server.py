@@ -90,7 +90,7 @@ disk = sa.Table(
     reference("server_id", "compute_server.id", index=True),
     text_column("volume_id", nullable=True, index=True),
     text_column("attachment_id", nullable=True),
-    text_column("source", 16),  # One of image, volume, snapshot or blank.
+    text_column("source", 16),  # image, volume, snapshot, blank, rescue or replaced.
     text_column("source_id"),
     number_column("size_gb"),
     text_column("device", 64),
@@ -121,7 +121,7 @@ nic = sa.Table(
     text_column("network_name", NAME_CHARS),
     text_column("mac", 32),
     number_column("mtu"),
-    object_column("requested"),  # Requested fixed address for a port that is yet to be created.
+    object_column("requested"),  # The port's requested settings, and its host once it is bound.
     object_column("addresses"),
     text_column("tag", NAME_CHARS, nullable=True),
     flag_column("owns_port"),  # The service created the port and will delete it.

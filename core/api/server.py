@@ -190,7 +190,7 @@ class ApiConnection(Connection):
     @property
     def _queued(self) -> bool:
         """True if aiohttp has parsed messages that it has not started to handle."""
-        return bool(self._protocol._messages)  # noqa: SLF001 - nothing public tells
+        return bool(self._protocol._messages)  # noqa: SLF001 - aiohttp has no public API
 
     def _next(
         self,

@@ -104,7 +104,7 @@ class Enforcer(oslo.Enforcer):
         self._overrides = overrides
         self._loaded: tuple[int, int, int] | None = None
 
-    def load_rules(self, force_reload: bool = False) -> None:  # noqa: FBT001, FBT002 - as it is called
+    def load_rules(self, force_reload: bool = False) -> None:  # noqa: FBT001, FBT002 - an override
         """Reload the rules if the overrides file has changed."""
         file_stamp = _stamp(self._overrides)
         if force_reload or self._loaded != file_stamp:

@@ -1,8 +1,8 @@
 """Admission control that decides which connections an overloaded server keeps.
 
 Clients are not authenticated when they connect, so slots are shared by source address. One address
-may hold as many connections as remain free. A reverse proxy can thus use half of all slots, and
-each address leaves as many as it takes.
+may hold as many connections as remain free. A reverse proxy can thus use at most half of all
+slots, and the other half stays available to other addresses.
 
 Beyond that limit, connections that are waiting for their client are evicted. Eviction starts with
 the address that holds the most, and with its earliest deadlines. A new connection is rejected only

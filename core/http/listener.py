@@ -283,7 +283,7 @@ class Listener(ABC):
                 connection.close()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + grace_s
-        while self.connections and loop.time() < deadline:  # noqa: ASYNC110 - they end one by one
+        while self.connections and loop.time() < deadline:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.02)
         for connection in list(self.connections):
             connection.close()

@@ -27,7 +27,7 @@ SECOND_US = 1_000_000
 FOLLOW_S = 3600
 PUT_OFF_S = 3600
 NOTHING: Mapping[str, str] = {}
-SLOW = "slow "  # Prefixed to a project ID to form the party of its slow jobs.
+SLOW = "slow "  # Prefixed to a project ID to form the share key of its slow jobs.
 
 
 def job_table(name: str, metadata: sa.MetaData) -> sa.Table:
@@ -124,9 +124,9 @@ class JobQueue:
     ) -> list[Row]:
         """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
-        `at_work` maps the IDs of the owner's running jobs to their parties (`party_of`), and these
-        are never claimed again. `kinds` lists the kinds that the owner supports, or None for all.
-        Other kinds are left to processes of a newer release.
+        `at_work` maps the IDs of the owner's running jobs to their share keys (`party_of`). These
+        jobs are never claimed again. `kinds` lists the kinds that the owner supports, or None for
+        all. Other kinds are left to processes of a newer release.
 
         A project may hold only as many of the `places` slots as it leaves for others, so its stuck
         jobs cannot block everyone.
@@ -249,7 +249,7 @@ class JobQueue:
 
 
 def has_free_slot(party: str, slots_by_party: Counter[str], places: int) -> bool:
-    """Return True if a party (`JobQueue.party_of`) may take another worker slot."""
+    """Return True if a share key (`JobQueue.party_of`) is entitled to another worker slot."""
     if not party.startswith(SLOW):
         return has_share(slots_by_party[party], slots_by_party.total(), places)
     slow = sum(count for name, count in slots_by_party.items() if name.startswith(SLOW))

@@ -134,12 +134,12 @@ class Worker(Generic[S]):
         self._side_by_side = side_by_side
         self._owner = f"{service.node}/{service.new_id()}"[:64]
         self._tasks: set[asyncio.Task[None]] = set()
-        self._at_work: dict[str, str] = {}  # Parties of the running jobs, by job ID.
+        self._at_work: dict[str, str] = {}  # Share keys of the running jobs, by job ID.
         self._held: dict[str, _HeldJob] = {}
         self._tidied_us = 0
 
     async def run_for_ever(self) -> None:
-        """Take over the previous process's jobs, then run jobs until cancelled."""
+        """Release the previous process's jobs, then run jobs until cancelled."""
         has_taken_over = False
         renewing = asyncio.create_task(self._renew_forever())
         try:

@@ -38,7 +38,7 @@ log = logging.getLogger("ringstack.link")
 RECONNECT_S = (0.02, 0.05, 0.1, 0.25, 0.5)
 CONNECT_TIMEOUT_S = 3.0
 HANDSHAKE_TIMEOUT_S = 10.0  # A client that has not proved the key by then is disconnected.
-# Total connection time for a peer without a certificate, including the reply.
+# Maximum lifetime of a connection from a peer without a certificate (a joining node).
 GUEST_TIMEOUT_S = 30.0
 UNIX_PATH_BYTES_MAX = 100
 TLS_S = 5.0  # Timeout for the TLS handshake and shutdown.

@@ -7,7 +7,7 @@ import msgspec
 # The supervisor reports "ready" or the names of failed daemons to the process that started it. It
 # reports this value instead if it was stopped before start-up finished.
 STOPPED = b"stopped"
-# Prefix of a line that a daemon may send before its ready report; see `process.report_waiting`.
+# Prefix of a line that a daemon may send before its ready report; see `daemon.report_waiting`.
 WAITING = b"waiting "
 
 

@@ -64,7 +64,7 @@ NAMESPACES = ("--net", "--ipc", "--pid", "--fork", "--kill-child")
 def walls(*, root: bool) -> tuple[str, ...]:
     """Return the `unshare` command prefix, or () if the kernel denies namespaces."""
     command = (find_tool("unshare"), *(() if root else ("--user",)), *NAMESPACES)
-    tried = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - no shell is the point
+    tried = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - deliberately no shell
     return command if tried == 0 else ()
 
 

@@ -1,8 +1,8 @@
 """Geometry of the ring chart and the capacity chart, for use in templates. Pure.
 
-The ring has one circle per replica, and each circle contains every slice once. The gap at the top
-is where the hash range starts and ends. To keep the page small, a circle is drawn as one dashed
-stroke per device. Missing and moving replicas are drawn on top.
+The ring has one circle per replica. Each circle is divided into slices of the hash range, and the
+gap at the top is where that range starts and ends. To keep the page small, a circle is drawn as one
+dashed stroke per device. Missing and moving replicas are drawn on top.
 """
 
 from __future__ import annotations

@@ -91,7 +91,7 @@ def rejection_reason(
 
 
 def bootable(disk_format: str | None, container_format: str | None) -> str | None:
-    """Return "raw" for a directly bootable image, the format to convert, or None."""
+    """Return "raw" if the image boots as is, its format if it needs conversion, or else None."""
     if container_format != "bare":
         return None
     if disk_format in {"raw", "iso"}:

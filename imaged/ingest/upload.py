@@ -51,7 +51,7 @@ def deleted_during_upload(image_id: str) -> Fault:
 
 
 class Claim(NamedTuple):
-    """Image that this request uploads to, its intake job and the start time.
+    """Reservation of an image for one upload: its row, the upload job and the start time.
 
     `began_s` is on the event loop's clock.
     """
@@ -101,7 +101,7 @@ class Uploader:
 
     @contextlib.asynccontextmanager
     async def _roll_back_on_failure(self, claim: Claim) -> AsyncIterator[None]:
-        """Hold the intake job, and roll the upload back if it fails or is cancelled.
+        """Hold the upload job's lease, and roll the upload back if it fails or is cancelled.
 
         Raises:
             Fault: 410 if the image was deleted, or 409 if this attempt was otherwise superseded.

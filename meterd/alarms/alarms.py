@@ -29,7 +29,7 @@ ALARMS_MAX = 1000  # Default for projects without their own quota.
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
 NOT_EVALUATED, BY_HAND = "Not evaluated yet", "Manually set via API"
-EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's times have no zone
+EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's timestamps have no time zone
 
 
 class Actor(NamedTuple):

@@ -61,7 +61,7 @@ async def queue_events(
         row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
         waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
-        # This is the usual case.
+        # Most projects have no event alarms.
         if project_id is None or not await rows.fetch_one(db, waiting.limit(1)):
             continue
         now_us, name = service.now_us(), service.new_id()
@@ -76,7 +76,7 @@ async def queue_events(
 
 
 async def handle_event_job(service: Service, row: Row) -> Finish:
-    """Job handler that matches an event once against each of its project's alarms."""
+    """Match the job's event once against each event alarm of its project."""
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
         async with service.database.write() as db:

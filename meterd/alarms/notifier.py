@@ -90,7 +90,7 @@ async def _is_full(db: Connection, alarm: Row) -> bool:
 
 
 async def notify(service: Service, row: Row) -> Finish:
-    """Job handler that notifies the remaining URLs; raises Unavailable to retry."""
+    """Notify the job's remaining URLs. Raise Unavailable to have the job retried."""
     left, payload = list(row["parameters"]["urls"]), row["parameters"]["told"]
     failures = []
     for url in tuple(left):
@@ -132,7 +132,7 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
 
 
 async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
-    """Notify one URL. Raises Refused if permanent failure, Unavailable if temporary."""
+    """Notify one URL. A permanent failure raises Refused, and a temporary one Unavailable."""
     if url.partition(":")[0].lower() in action.LOGS:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))

@@ -65,7 +65,7 @@ def with_sizes(row: Row, reading: Reading) -> Reading:
 class HostResources(NamedTuple):
     """A host's readings paired with their resources.
 
-    `now` covers servers still on the host, and `then` those that were on it when measured.
+    `now` covers servers still on the host. `then` covers servers that left after the measurement.
     """
 
     now: Sequence[tuple[MeteredResource, Reading]]

@@ -50,7 +50,7 @@ def read(written: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLo
     try:
         node = yaml.compose(written, loader)
         _check_names(node)
-        document = yaml.load(written, loader)  # noqa: S506 - one of SafeLoader's kind
+        document = yaml.load(written, loader)  # noqa: S506 - the loader is a SafeLoader
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         line_prefix = f"line {mark.line + 1}: " if mark else ""

@@ -72,7 +72,7 @@ class Evaluation:
     async def _value(self, node: Any, times: Times) -> Value:
         """Evaluate a node, then yield to the event loop.
 
-        This also yields between operations that are nested in each other.
+        Every nested operation yields too, so a deep expression can be cancelled.
         """
         result = await self._evaluate_node(node, times)
         await asyncio.sleep(0)

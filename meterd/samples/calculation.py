@@ -43,7 +43,7 @@ async def newest(points: Points, request: Any) -> list[tuple[int, str, float]]:
 
 
 async def statistics(points: Points, request: Any) -> list[tuple[int, int, PointStatistics]]:
-    """Return (group number, period start, figures) for each period that has points.
+    """Return (group number, period start, statistics) for each period that has points.
 
     Raises:
         Refused: There are too many points or periods.
@@ -88,7 +88,7 @@ async def _each(points: Points, query: StatisticsRequest) -> AsyncIterator[tuple
 def _periods(
     series: Series, origin_ns: int, period_ns: int
 ) -> Iterator[tuple[int, PointStatistics]]:
-    """Yield the start and figures of each period of one metric.
+    """Yield the start and statistics of each period of one metric.
 
     If `period_ns` is 0, all points form one period.
     """
@@ -110,7 +110,7 @@ def _periods(
 
 
 def _joined(a: PointStatistics, b: PointStatistics) -> PointStatistics:
-    """Combine two sets of figures, adding squares as in Chan, Golub and LeVeque (1979)."""
+    """Merge two summaries with the parallel variance formula of Chan, Golub and LeVeque."""
     count = a.samples + b.samples
     apart = a.total / a.samples - b.total / b.samples
     squares = math.fsum((a.squares, b.squares, apart * apart * a.samples * b.samples / count))

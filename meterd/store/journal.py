@@ -81,7 +81,7 @@ class Journal:
         self._lock = asyncio.Lock()
         self._waiting: list[_Change] = []
         self._reads_requested = 0  # Number of views requested so far.
-        # The last view that was requested before the latest catch-up started.
+        # Number of the last view that was requested before the latest catch-up started.
         self._reads_completed = 0
 
     @property

@@ -31,7 +31,7 @@ LISTED_MAX = 10_000
 
 
 class RingPoints:
-    """Point store on the ring. `upkeep.run` must be running, or memory use grows."""
+    """Point store on the ring. `compactor.run` must be running, or memory use grows."""
 
     def __init__(self, env: Env, store: Store) -> None:
         objects = StoreObjects(store, ACCOUNT)

@@ -34,7 +34,7 @@ class Opened(NamedTuple):
 
 
 class Reference(NamedTuple):
-    """A chunk and the block that has it."""
+    """A chunk and the block that contains it."""
 
     piece: Piece
     chunk: Chunk

@@ -14,7 +14,7 @@ from core.sql.columns import (
 )
 from meterd.tables.metadata import metadata
 
-# One row covers a period in which no billable property changes. Names are copied as of the end of
+# One row covers a period in which no billable property changes. Names are copied as of the start of
 # the period, because their owners may be deleted.
 usage = sa.Table(
     "meter_usage",

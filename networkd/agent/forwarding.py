@@ -4,7 +4,7 @@ The agent's own table translates the packets, but a packet passes only if no oth
 and Docker's forward chain drops unknown traffic. Each such chain therefore gets two accept rules
 per network at its head. The rules are identified by their comment, and obsolete ones are deleted.
 
-The agent's own table (`plan.machine`) still protects everything that such a drop policy protected.
+The table of `plan.host_firewall` still protects everything that such a drop policy protected.
 The two rules are kept simple enough for `iptables` to display, because it would lose any further
 conditions.
 """

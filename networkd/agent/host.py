@@ -43,8 +43,8 @@ class Host:
         self._loaded_rules: dict[str, tuple[Table, ...]] = {}
         self._clashes: dict[str, str] = {}  # Address conflicts on the machine, by network.
         self._flows = Flows(env)
-        # Networks that other firewalls' chains allow out. None before the first pass and after a
-        # failure.
+        # Networks with accept rules in other firewalls' forward chains. None before the first pass
+        # and after a failure.
         self._nat: frozenset[str] | None = None
         self.steps = 0  # Number of steps executed so far.
 
@@ -112,7 +112,7 @@ class Host:
         return bool(modified or changed) or await self._dnsmasqs.has_drifted()
 
     async def _reconcile_once(self, plan: Plan) -> tuple[dict[str, str], int]:
-        """Reconcile the unsettled namespaces once. Return the errors and the step count."""
+        """Reconcile the unconverged namespaces once. Return the errors and the step count."""
         making: list[Step] = []
         wiring: list[Step] = []
         clean: list[Namespace] = []

@@ -192,7 +192,7 @@ class Loop:
                 await self._api.report(self._report)
 
     async def heartbeat_forever(self) -> None:
-        """Send heartbeats and limit the size of logs that guests can fill, forever."""
+        """Send heartbeats and truncate oversized dnsmasq logs, forever."""
         while True:
             await asyncio.sleep(HEARTBEAT_S)
             self._host.truncate_logs()

@@ -29,7 +29,7 @@ def raise_neighbour_limits(settings: Path = NEIGHBOURS) -> str:
     """Raise the kernel's neighbour table limits to cover all guests together.
 
     The machine has one table for all namespaces. A guest can make its router resolve one address
-    per connection that it may open (`plan.owners`), and each entry lasts three seconds. One guest
+    per allowed connection (`plan.conntrack_limits`), and each entry lasts three seconds. One guest
     can therefore quickly fill the default 1,024 entries.
 
     Returns:

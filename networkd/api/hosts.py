@@ -65,7 +65,7 @@ class Hosts:
     async def state(self, call: ApiRequest) -> ApiResponse:
         """Long-poll for the desired state of a host that has already reported.
 
-        The full state is returned as soon as its version differs from the `known_version`
+        The full state is returned as soon as its version differs from the `seen` query
         parameter. If it is unchanged after `wait_s` seconds, the response contains only that
         version. The state is rebuilt only after one of its inputs changes.
         """

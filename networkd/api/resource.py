@@ -269,7 +269,7 @@ class Resource:
     async def get_with_view(
         self, db: Connection, context: RequestContext, name: str
     ) -> tuple[Row, View]:
-        """Return a row that the caller may see with its full view, or raise a 404 fault."""
+        """Return a row that the caller may see and its unredacted view, or raise a 404 fault."""
         context.absence_is_open = True
         statement = sa.select(self.table).where(
             self.table.c.id == name, *self.scope_conditions(context)

@@ -1,6 +1,6 @@
 """Validation and allocation of subnets.
 
-This module does the SQL lookups, and `addresses` decides which ranges may coexist.
+This module does the SQL lookups, and `networkd.ipam.addresses` does the range arithmetic.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def check_modes(values: Mapping[str, Any], net: Net) -> None:
 
 
 def check_gateway(net: Net, gateway: str | None) -> None:
-    """Raise a 400 fault if a gateway has the wrong IP version or is no host address."""
+    """Raise a 400 fault if a gateway has the wrong IP version or is not a host address."""
     if gateway is None:
         return
     if ipaddress.ip_address(gateway).version != net.version:

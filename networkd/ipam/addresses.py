@@ -70,7 +70,7 @@ def format_address(value: int, net: Net) -> str:
 
 
 def space_of(subnet: Mapping[str, Any]) -> AddressSpace:
-    """Convert a subnet row to a `AddressSpace`."""
+    """Convert a subnet row to an `AddressSpace`."""
     return AddressSpace(
         subnet["id"],
         ipaddress.ip_network(subnet["cidr"]),

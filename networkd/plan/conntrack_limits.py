@@ -29,7 +29,7 @@ FAMILY, NAME = "inet", "rs_shares"
 BEGAN, SPOKEN_TO = 0x7FFF0000, 0x00007FFF
 # Set once the first packet has passed this table. Older connections have no owner yet.
 COUNTED = 0x80000000
-# A project gets an eighth of the table, and as much again for recently closed connections.
+# A project gets one eighth of the table, plus another eighth for recently closed connections.
 SHARE = 8
 PART_MAX = 32  # Connections per bucket.
 PARTS_MAX = 1 << 16

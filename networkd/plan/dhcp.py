@@ -27,7 +27,7 @@ DHCPV6_MODES = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
 RESERVED_HOST_NAMES = frozenset(
     {"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"}
 )
-NONE = "0.0.0.0"  # noqa: S104 - of a name server: there shall be none
+NONE = "0.0.0.0"  # noqa: S104 - a DHCP option value, not a bind address
 
 
 def tag(identity: str) -> str:

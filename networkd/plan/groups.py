@@ -1,12 +1,12 @@
 """Translation of security groups into nftables rules. Pure.
 
 The rules form one inet table in the host's namespace. Bridged packets arrive with the marks that
-`guard` set. The `egress` chain checks the packets that a port sends, and `ingress` those that it
-receives.
+`port_security` set. The `egress` chain checks the packets that a port sends, and `ingress` those
+that it receives.
 
 No packet is accepted merely because its connection is established. Packets in the original
 direction are checked against the rules every time. Replies and ICMP errors pass only if the current
-rules allow the connection and it belongs to this port (`owners`).
+rules allow the connection and it belongs to this port (see `conntrack_limits`).
 
 Removing a rule, group, remote group member or address therefore stops its traffic in both
 directions, in the transaction that changes the rules. Each network has its own conntrack zone, so

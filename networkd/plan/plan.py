@@ -41,7 +41,7 @@ class Link(msgspec.Struct, frozen=True):
 class Path(msgspec.Struct, frozen=True, order=True):
     """One next hop of a route.
 
-    Several paths to a destination share its connections. A path without `via` is directly
+    Several paths to one destination form a multipath route. A path without `via` is directly
     connected.
     """
 

@@ -260,7 +260,7 @@ def plan(
 ) -> Plan:
     """Return the complete plan for a host.
 
-    `before` holds the networks and routers of the previous plan (`Plan.things`).
+    `before` holds the networks and routers of the previous plan (`Plan.resources`).
     """
     draft = Draft(state, host_config)
     for net in sorted(state.networks, key=lambda network: network.id):

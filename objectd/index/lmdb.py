@@ -43,7 +43,7 @@ LAST_STATE = "left"  # Records the state of the data file at its last commit or 
 COMMIT_NS = 2 * 10**9  # Generous bound on the duration of a commit, which takes milliseconds.
 # This means that one page was mistaken for another.
 DISORDER = "the keys of the index are not in order"
-FIRST_GENERATION = (0, 9)  # The LMDB version that is omitted from the marker.
+FIRST_GENERATION = (0, 9)  # Markers written with this LMDB version do not name it.
 DAMAGED = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PageFullError, lmdb.CursorFullError)
 LmdbError = lmdb.Error  # Raised for a file or file system that LMDB cannot use.
 

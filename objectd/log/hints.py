@@ -119,7 +119,7 @@ class HintWriter:
     def _body_prefix(self, scanned: Scanned) -> bytes | None:
         """Return the prefix of a register's body that the index stores.
 
-        Return None if the index stores none of it or the body is corrupt.
+        Return None if a rebuild must read the body from the log instead.
         """
         if scanned.header.kind != records.REGISTER:
             return b""

@@ -2,7 +2,7 @@
 
 Compaction may remove any segment, so only a list can reveal that one was lost. A repaired file
 system may lack files or their ends, and that loss must not go unnoticed. If the list is wrong, the
-device relearns its contents, which costs only time.
+device resynchronises its registers, which costs only time.
 """
 
 from __future__ import annotations

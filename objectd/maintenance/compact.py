@@ -90,7 +90,7 @@ def choose(
 
 
 def candidates(device: Device) -> list[Candidate]:
-    """Return a device's sealed segments, except those that cannot be copied out."""
+    """Return a device's sealed segments, except those that are stuck or pinned by a sweep."""
     return [
         candidate_of(device, number)
         for number in device.log.segments

@@ -71,7 +71,7 @@ class RingCalls:
         """Start serving a device once it has cleared partitions it joined while offline.
 
         If the device has followed a newer ring than this process, that ring is installed. A device
-        that should hold data but was never written first relearns from the other replicas.
+        that should hold data but was never written first resynchronises from other replicas.
         """
         epoch = self.placement.epoch
         if _is_missed(device, epoch):

@@ -80,7 +80,7 @@ def all_of(answers: Iterable[bool | None]) -> bool | None:
     return opposite(any_of(opposite(result) for result in answers))
 
 
-def opposite(result: bool | None) -> bool | None:  # noqa: FBT001 - it is all there is
+def opposite(result: bool | None) -> bool | None:  # noqa: FBT001 - the only argument
     """Return the three-valued NOT of a result, where None means unknown."""
     return None if result is None else not result
 

@@ -180,8 +180,8 @@ def _is_broad(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
 class _Subject(NamedTuple):
     """The resource that a policy is attached to: a bucket, an identity or a role.
 
-    The subject determines which elements are implied and must be omitted. `people` maps principal
-    names to the IDs they had on submission, so a later holder of a name is not matched.
+    The subject determines which elements are implied and must be omitted. `principal_ids` maps
+    principal names to their IDs at submission, so a later holder of a name is not matched.
     """
 
     bucket: str = ""

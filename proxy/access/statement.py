@@ -83,7 +83,7 @@ class Principals(NamedTuple):
 class Statement(NamedTuple):
     """One policy statement.
 
-    `label` identifies it in messages, and each `but_*` flag marks the `Not` form of an element.
+    `label` identifies it in messages, and each `not_*` flag marks the `Not` form of an element.
     """
 
     label: str

@@ -37,17 +37,17 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}\Z")
 
 
 class Keys(NamedTuple):
-    """The versions of one master key, indexed by their marks (fingerprints)."""
+    """The versions of one master key, indexed by their fingerprints."""
 
     newest: bytes
     secrets: Mapping[bytes, bytes]
 
     def seal(self, secret: bytes, bound: bytes, salt: bytes) -> tuple[bytes, bytes]:
-        """Wrap a secret with the newest version, and return its mark and the result."""
+        """Wrap a secret with the newest version, and return its fingerprint and the result."""
         return self.newest, wrap(self.secrets[self.newest], secret, bound, salt)
 
     def open(self, mark: bytes, sealed: bytes, bound: bytes) -> bytes:
-        """Unwrap a secret with the version that has `mark`.
+        """Unwrap a secret with the version that has the given fingerprint.
 
         Raises:
             Unavailable: This machine lacks that version.

@@ -73,7 +73,7 @@ class EncryptedStore:
         named_keys: NamedKeys,
         *,
         default: BucketEncryption | None = None,
-        view: View = View(),  # noqa: B008 - it cannot change
+        view: View = View(),  # noqa: B008 - immutable default
     ) -> None:
         self._store = store
         self._env = env

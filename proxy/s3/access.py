@@ -107,7 +107,7 @@ async def get_bucket_policy_status(call: Call) -> Response:
     return xml_response(document("PolicyStatus", element("IsPublic", _flag(public))))
 
 
-def _flag(value: bool) -> str:  # noqa: FBT001 - it is what is shown
+def _flag(value: bool) -> str:  # noqa: FBT001 - the value to render
     return "true" if value else "false"
 
 

@@ -290,7 +290,7 @@ async def put_bucket_lifecycle(call: Call) -> Response:
     }
     await expiration.register_bucket(call.env, call.store, call.account, call.bucket)
     await call.store.update_container(call.account, call.bucket, change)
-    # A lifecycle pass with the old rules may have started, or even finished, since the first note.
+    # Register again, because a pass with the old rules may have started or finished meanwhile.
     await expiration.register_bucket(call.env, call.store, call.account, call.bucket)
     return Response(200, [(lifecycle.MINIMUM_HEADER, minimum or lifecycle.MINIMUM)])
 

@@ -99,7 +99,7 @@ async def _complete(
         completed = await _composed(call, upload_id)
     chosen = upload.chosen_names(upload_object.record, upload_id)
     remaining_rows = [row for row in rows if row.name in chosen]
-    # Otherwise the parts are being removed, so the upload has ended.
+    # If a chosen part is missing, the parts are being removed and the upload has ended.
     if completed is None and len(remaining_rows) == len(chosen):
         parts = choose(claims, upload.current_or(remaining_rows, rows))
         draft = _draft(call, upload_object.record, parts)

@@ -2,7 +2,7 @@
 
 A copy references the source's blobs and moves no data, unless it needs a new checksum or the source
 is a Swift large object. CopyObject and UploadPartCopy both use `open_copy_source` to find and
-authorise the source and check its conditions.
+authorize the source and check its conditions.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def copy_source(header: str) -> tuple[str, str, bytes | None]:
 
 
 async def open_copy_source(call: Call) -> Source:
-    """Find and authorise the source, and check the x-amz-copy-source-if-* headers."""
+    """Find and authorize the source, and check the x-amz-copy-source-if-* headers."""
     bucket, key, version_id = copy_source(call.header(b"x-amz-copy-source") or "")
     location = await call.directory.find(bucket, call.identity.account)
     if location is None:
@@ -150,7 +150,7 @@ async def copy_object(call: Call) -> Response:
 
 
 async def _allow_tags(call: Call, source: Source) -> None:
-    """Authorise reading the source's tags and writing them to the copy.
+    """Authorize reading the source's tags and writing them to the copy.
 
     Raise AccessDenied if either is not allowed.
     """

@@ -25,7 +25,7 @@ RULES_MAX = 100
 STORED_BYTES_MAX = 32 * 1024
 ID_CHARS_MAX = 255
 MAX_AGE_S_MAX = (1 << 31) - 1
-# Each is compared with every header that a rule allows, even for anonymous callers.
+# Limits matching cost: each requested header is compared with every header that a rule allows.
 REQUESTED_HEADERS_MAX = 100
 METHODS = frozenset({"GET", "PUT", "POST", "DELETE", "HEAD"})
 CHILDREN = frozenset(

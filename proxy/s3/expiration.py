@@ -1,9 +1,9 @@
 """Execution of lifecycle rules: expiry, transitions and aborting stale uploads.
 
-Each bucket with rules has a note in a reserved account, so no scan of all buckets is needed. The
-note is written before the rules and removed after them. It also records the position and start time
-of the current pass. After a crash, the pass resumes there, and a pass from an earlier day is
-followed by today's.
+Each bucket with rules has a registration: an empty object in a reserved account. The worker lists
+the registrations instead of scanning all buckets. A registration is written before the rules and
+removed after them. It also records the position and start time of the current pass, so the pass
+resumes after a crash. If that pass started on an earlier day, today's pass follows it.
 
 Each deletion or transition is decided from the object's record and the bucket's rules at that
 moment.
@@ -49,10 +49,10 @@ from store.versions import ATTRIBUTE
 log = logging.getLogger("ringstack.lifecycle")
 
 ACCOUNT, CONTAINER = ".lifecycle", "buckets"
-# Attributes of a marker: the start of the last complete pass, and the position and start of the
-# current pass.
+# Attributes of a registration: the start of the last complete pass, and the position and start of
+# the current pass.
 DONE, POSITION, STARTED = "s3:done-us", "s3:place", "s3:begun-us"
-# A marker younger than this may belong to rules that are still being written.
+# A registration younger than this may belong to rules that are still being written.
 YOUNG_US = 3600 * SECOND_US
 VERSIONS = "versions"  # Processed after the objects.
 PAGE = 1000
@@ -149,7 +149,7 @@ class Expiration:
     async def one_pass(self, now_us: int) -> Counts:
         """Process every bucket that has had no pass today.
 
-        Raise Unavailable if the notes cannot be listed.
+        Raise Unavailable if the registrations cannot be listed.
         """
         counts, marker = Counts(), ""
         while True:
@@ -210,7 +210,7 @@ class Expiration:
         return lifecycle.rules_of(record.attributes)
 
     async def _unregister(self, account: str, bucket: str, now_us: int) -> None:
-        """Remove the note of a bucket without rules, unless new rules are being set."""
+        """Remove the registration of a bucket without rules, unless new rules are being set."""
 
         def check(record: ObjectRecord | None) -> None:
             if record is not None and record.modified_us + YOUNG_US > now_us:
@@ -224,7 +224,7 @@ class Expiration:
                 await register_bucket(self._env, self._store, account, bucket)
 
     async def _remember(self, where: ObjectName, mark: str, change: dict[str, str]) -> None:
-        """Update a note unless it was replaced, because new rules restart the pass."""
+        """Save progress in a registration, unless new rules have replaced the registration."""
 
         def noted(record: ObjectRecord) -> Draft:
             if record.etag != mark:
@@ -241,7 +241,7 @@ class Expiration:
         prefixes = [rule.prefix for rule in rules if rule.enabled]
         if not prefixes:
             return [], False
-        prefix = commonprefix(prefixes)  # noqa: RUF071 -- of characters, as those of keys are
+        prefix = commonprefix(prefixes)  # noqa: RUF071 - key prefixes are per character
         query = ListQuery(prefix=prefix, marker=marker, limit=PAGE)
         try:
             if space == VERSIONS:

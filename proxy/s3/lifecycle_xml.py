@@ -173,7 +173,7 @@ def _date_us(text: str) -> int:
     seconds = (parsed if parsed.tzinfo else parsed.replace(tzinfo=dt.UTC)).timestamp()
     if seconds % 86_400 or seconds <= 0:
         raise S3Error("InvalidArgument", "'Date' must be at midnight GMT")
-    # A time zone offset can cause this, and the date could not be rendered.
+    # A time zone offset can move a date into the year 10000, which cannot be rendered.
     if seconds >= YEAR_10000_S:
         raise S3Error("MalformedXML")
     return int(seconds) * SECOND_US

@@ -1,4 +1,4 @@
-"""Multipart uploads: create, upload and copy parts, list and abort.
+"""Multipart uploads: creation, part uploads, part copies and abort.
 
 Completion is in `complete.py`, and the records and their states are in `upload.py`.
 """
@@ -248,7 +248,7 @@ def _part_etag(source: Source, span: Span) -> str:
     A whole plain object keeps the source's tag.
     """
     etag = source.etag
-    # An MD5 also has 32 hexadecimal digits.
+    # `is_id` also recognizes a plain MD5, because both have 32 hexadecimal digits.
     if span.length == source.size and upload.is_id(etag):
         return etag
     fingerprint = source.stored_object.version + f":{span.start}:{span.length}:{etag}".encode()
@@ -299,8 +299,8 @@ async def clear(
 ) -> bool:
     """Delete an upload's part records and then the upload record.
 
-    The last argument names the parts that became the object. Return False if the upload record has
-    changed or is already gone.
+    `used_parts` names the parts that became the object. Return False if the upload record has
+    changed or was already deleted.
     """
 
     async def work(row: ObjectRow) -> None:

@@ -92,7 +92,7 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     if not with_body or not length:
         return Response(status, headers, length=length)
     inline = source.stored_object.inline
-    # Otherwise the body is stored in blobs or could not be decrypted.
+    # `inline` is incomplete if the body is stored in blobs or could not be decrypted.
     if source.large is None and len(inline) == source.size:
         body = inline if length == len(inline) else inline[start : start + length]
         return Response(status, headers, body)

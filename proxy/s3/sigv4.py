@@ -1,6 +1,6 @@
 """Verification of AWS Signature Version 4. Pure.
 
-`parse` extracts a request's authorisation from the header or query and checks its syntax, and
+`parse` extracts a request's authorization from the header or query and checks its syntax, and
 `verify` checks the signature. Neither reads the payload. The signed payload hash identifies the
 body and its signing mode, so a wrong secret always fails before any body is read.
 
@@ -59,7 +59,7 @@ _NOT_MOVED = frozenset(
 _HEX = frozenset("0123456789abcdef")
 _PREFIX = b"AWS4-HMAC-SHA256 "
 SECURITY_TOKEN = b"x-amz-security-token"
-_NO_SECRET = "unknown"  # noqa: S105 - what an unknown key is checked against; it can never match
+_NO_SECRET = "unknown"  # noqa: S105 - dummy secret for unknown keys, which are always rejected
 
 Pairs = Sequence[tuple[str, str]]
 
@@ -82,7 +82,7 @@ class Scope(NamedTuple):
 
 
 class Signed(NamedTuple):
-    """A parsed authorisation.
+    """A parsed authorization.
 
     `timestamp` is in ISO 8601 basic format, and `expires_s` is set only for presigned URLs.
     """
@@ -142,7 +142,7 @@ class Message(NamedTuple):
 
 
 def parse(message: Message) -> Signed | None:
-    """Parse a request's authorisation, or return None if it has none.
+    """Parse a request's authorization, or return None if it has none.
 
     A malformed one raises S3Error with the code that the reference specifies.
     """
@@ -373,7 +373,7 @@ def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, b
 
 
 def canonical_path(path: str) -> bytes:
-    """Return the path decoded once and canonically re-encoded, but not normalised."""
+    """Return the path decoded once and canonically re-encoded, but not normalized."""
     raw = path.encode("latin-1", "replace")
     if not raw.translate(None, _PATH_SAFE):
         return raw

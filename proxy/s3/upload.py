@@ -36,7 +36,7 @@ REQUEST = "s3:upload-request"  # The request ID of the composition, in hexadecim
 REPEATED = "s3:upload-repeated"
 ALGORITHM = "s3:upload-algorithm"
 TYPE = "s3:upload-checksum-type"
-# On the final object, so that a repeated completion is recognised.
+# On the final object, so that a repeated completion is recognized.
 UPLOAD_ID = "s3:upload-id"
 INITIATOR_NAME = "s3:upload-initiator-name"
 INITIATOR_ARN = "s3:upload-initiator-arn"  # Only for IAM users and roles.

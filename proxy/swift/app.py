@@ -1,6 +1,6 @@
 """The entry point of the Swift API.
 
-It assigns the transaction ID, parses the path, authenticates and authorises the caller, dispatches
+It assigns the transaction ID, parses the path, authenticates and authorizes the caller, dispatches
 to a handler and converts errors to Swift responses. Internal headers such as `X-Backend-*` are
 never read, so they need not be stripped from client requests.
 """
@@ -75,7 +75,7 @@ async def _plain(handler: Handler, call: Call) -> Response:
 
 
 def is_bulk(call: Call) -> bool:
-    """Return True for a bulk request, whose objects are authorised individually."""
+    """Return True for a bulk request, whose objects are authorized individually."""
     return (call.method in {"POST", "DELETE"} and "bulk-delete" in call.params) or (
         call.method == "PUT" and "extract-archive" in call.params
     )
@@ -156,7 +156,7 @@ class SwiftApi:
         return response
 
     async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
-        """Authenticate and authorise the caller, then run the handler."""
+        """Authenticate and authorize the caller, then run the handler."""
         handler = table.get(call.method)
         is_temporary = call.params and tempurl.is_temporary(call.params)
         if not is_temporary and formpost.is_form(call):

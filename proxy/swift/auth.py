@@ -1,4 +1,4 @@
-"""Swift authentication and authorisation: login, tokens, owners, ACLs and policies.
+"""Swift authentication and authorization: login, tokens, owners, ACLs and policies.
 
 Only a verified token identifies a caller. An account's owner has full access to it, and an
 administrator to any `AUTH_...` account, unless a container policy denies the request. Other callers
@@ -159,9 +159,9 @@ def require_covered(call: Call, where: ObjectName, method: str) -> None:
 
 
 async def authorise(call: Call) -> None:
-    """Authorise a request, or raise SwiftError 401 or 403."""
+    """Authorize a request, or raise SwiftError 401 or 403."""
     if call.method == "COPY":
-        return  # copy.py authorises the source and destination separately.
+        return  # copy.py authorizes the source and destination separately.
     makes_container = call.method == "PUT" and not call.name
     if call.owner and not makes_container and await _is_unbound(call):
         return
@@ -289,14 +289,14 @@ async def may_expire(call: Call) -> bool:
 
 
 async def authorise_end(call: Call, container: str) -> None:
-    """Authorise a container deletion in a bulk request, or raise SwiftError 401/403."""
+    """Authorize a container deletion in a bulk request, or raise SwiftError 401/403."""
     where = ObjectName(call.account, container, "")
     require_covered(call, where, "DELETE")
     await _require(call, "s3:DeleteBucket", Snapshot(call.store, where))
 
 
 async def _authorise_change(call: Call) -> None:
-    """Authorise a container PUT, POST or DELETE.
+    """Authorize a container PUT, POST or DELETE.
 
     The caller needs write access to the account, or a policy that allows every requested change.
     """
@@ -461,7 +461,7 @@ def _authorise_in_scope(
 
 
 def reader(call: Call) -> Permit:
-    """Return a callback that authorises reads of an object's segments and targets."""
+    """Return a callback that authorizes reads of an object's segments and targets."""
 
     async def permit(target: Snapshot) -> None:
         await authorise_in(call, target, "GET")

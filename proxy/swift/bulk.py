@@ -1,7 +1,7 @@
 """Bulk deletion of a list of names, or of a manifest with all its segments.
 
 The response is 200 with a report of the results (Swift API, "Bulk operations"). Each name is
-decoded and then authorised individually. A failure does not stop the other deletions.
+decoded and then authorized individually. A failure does not stop the other deletions.
 """
 
 from __future__ import annotations

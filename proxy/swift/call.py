@@ -92,7 +92,7 @@ class Call:
         # A container policy lets this caller from another account change the container's access
         # settings.
         self.shares = False
-        # Attributes of the path's container, at most one second old. Authorisation sets them.
+        # Attributes of the path's container, at most one second old. Authorization sets them.
         self.settings: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # Cached account ACL grants for the caller.
         # Permissions to check again when a change of the object commits.

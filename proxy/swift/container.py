@@ -1,6 +1,6 @@
 """Swift container operations: create, list, metadata, ACLs and delete.
 
-Unimplemented features that would change a container's behaviour (synchronisation) are rejected with
+Unimplemented features that would change a container's behaviour (synchronization) are rejected with
 501, instead of being stored and ignored.
 """
 

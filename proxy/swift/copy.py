@@ -1,7 +1,7 @@
 """Swift copies: `COPY` with Destination, and `PUT` with X-Copy-From.
 
 A plain object is copied by reference, without moving data. A large object is copied as its content,
-or as its manifest with `multipart-manifest=get`. The source and destination are authorised
+or as its manifest with `multipart-manifest=get`. The source and destination are authorized
 separately. Request metadata overrides the source's, and `X-Fresh-Metadata` discards the source's.
 """
 
@@ -60,7 +60,7 @@ async def put_copy(call: Call) -> Response:
 
 
 async def _source(call: Call, where: ObjectName) -> StoredObject:
-    """Authorise and read the source, or the version that `version-id` names.
+    """Authorize and read the source, or the version that `version-id` names.
 
     The source is checked before the destination.
     """
@@ -93,7 +93,7 @@ async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject)
         if not await may_copy_tags(call, source, plan.attributes[TAGS]):
             del plan.attributes[TAGS]
     if plan.expires_s and not await may_expire(call):
-        # This expiry was inherited from the source. An explicit one was already rejected.
+        # Drop the source's expiry. A request that sets its own expiry was already denied.
         plan = plan._replace(expires_s=0)
     if manifest_only and SLO in source_object.record.attributes:
         response = await _copy_manifest(call, source_object, plan)

@@ -3,7 +3,7 @@
 The request path followed by the entry's name gives the container and object. For a request to an
 account, the first directory names the container, which is created if missing.
 
-Each entry's name is decoded and then authorised, and dot segments are not resolved. Extended
+Each entry's name is decoded and then authorized, and dot segments are not resolved. Extended
 attributes become metadata.
 """
 

@@ -1,4 +1,4 @@
-"""HTML form uploads authorised by a signature (Swift API, "FormPost").
+"""HTML form uploads authorized by a signature (Swift API, "FormPost").
 
 The form carries `redirect`, `max_file_size`, `max_file_count`, `expires` and `signature`. The
 signature is an HMAC of those fields and the path, under a temporary URL key. Files follow, and each
@@ -36,7 +36,7 @@ FIELDS_MAX = 64
 def is_form(call: Call) -> bool:
     """Return True for a form POST to a container.
 
-    Only its signature authorises it, and any token is ignored.
+    Only its signature authorizes it, and any token is ignored.
     """
     return (
         call.method == "POST"
@@ -81,7 +81,7 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
             continue
         count += 1
         await _check_signature(call, fields)
-        # Set this only after the signature check, because a rejected form also gets a redirect.
+        # Count traffic only after the signature check, because a redirect counts as success.
         call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
         if count > _number(fields, "max_file_count"):
             return 400, "max file count exceeded"

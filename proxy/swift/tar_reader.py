@@ -1,6 +1,6 @@
 """Streaming reader for tar archives (plain, gzip or bzip2).
 
-It buffers at most one block.
+It buffers one chunk of input, and the current extended header.
 
 It supports POSIX ustar, pax and GNU long names. Only regular files are returned. Sparse files are
 rejected, and all other entries are skipped. A truncated or corrupt archive raises

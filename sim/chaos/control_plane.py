@@ -59,7 +59,7 @@ class EventLog:
 
 
 class LiveCloudUnderTest:
-    """Running cloud as seen by the test users. `doors` lists its API endpoints."""
+    """Running cloud as seen by the test users."""
 
     def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
         self._installation, self._endpoints = installation, doors

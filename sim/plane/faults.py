@@ -1,6 +1,6 @@
 """Fault kinds and rates for a control plane run. Pure.
 
-Each seed enables about half.
+Each seed enables about half of the fault kinds.
 """
 
 from __future__ import annotations

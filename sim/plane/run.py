@@ -31,7 +31,7 @@ from sim.plane.stage import Stage, create_initial_resources
 from sim.plane.stories import STORIES
 from sim.plane.world import World
 
-MEMORY = Path("/dev/shm")  # noqa: S108 - a directory of our own in it; a disk would be waited for
+MEMORY = Path("/dev/shm")  # noqa: S108 - a private subdirectory on tmpfs avoids disk waits
 NAME = "ringstack-sim"
 PROJECTS = ("demo", "demo", "demo", "other")
 STEPS = 20

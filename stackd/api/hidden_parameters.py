@@ -63,7 +63,7 @@ async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]
 async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
     """Return True if a stack's whole template and all parameters must be withheld.
 
-    This applies if another stack supplied them, even if that stack no longer owns it.
+    This applies if a parent stack supplied them, even if the stack is no longer nested.
     """
     is_given = row["owner_id"] is not None or bool(row["definition"].get("facade"))
     return is_given and await must_withhold(db, call, row)
@@ -141,7 +141,7 @@ def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:
             **resource,
             "metadata": mask_values(resource["metadata"]),
             "resource_data": {
-                # See MultipartMime.
+                # `MultipartMime` stores its assembled user data under "text".
                 key: HIDDEN if key == "text" else masking.masked(part, secrets)
                 for key, part in resource["resource_data"].items()
             },

@@ -51,7 +51,7 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
     if row is None:
         raise stacks.not_found(name if stack_id is None else f"{name}/{stack_id}")
     if row["project_id"] != project_id:
-        # Policy and borrowed rights depend on the stack's project, not on the one in the URL.
+        # Policy and the stack's rights depend on the stack's project, not on the one in the URL.
         call.variables["project_id"] = row["project_id"]
         call.allow(of={"project_id": row["project_id"]})
     if row["owner_id"] is not None:
@@ -63,7 +63,7 @@ async def find_stack(db: Connection, call: ApiRequest) -> Row:
 def stack_owner(call: ApiRequest) -> Row:
     """Return the caller's identity as stored for a stack's owner.
 
-    `is_narrow` marks a restricted credential that must not borrow member rights.
+    `is_narrow` marks a trust or a credential with access rules, which must not gain member rights.
     """
     identity = call.identity
     is_narrow = bool(identity.access_limited or identity.trust_id)

@@ -27,8 +27,8 @@ from stackd.resources.server_properties import creates_volumes
 from stackd.service import Service
 
 REQUEST_BODY = ObjectSchema({"name": nullable(text(0, 255))})
-# Types that snapshots do not support. The first two have no property for their own image or backup.
-# The template of the last may have changed by the time of a restore.
+# Types that snapshots do not support. EC2 and scaling group instances have no property to restore
+# from an image or backup. A CloudFormation stack's template URL may change before the restore.
 UNSUPPORTED_TYPES = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
 
 

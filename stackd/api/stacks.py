@@ -412,7 +412,7 @@ class Stacks:
                 )
             await exports.check_free(db, row, change.exported)
             now_us, body = self._service.now_us(), call.body
-            # Until now, the stack existed only for review.
+            # A stack in INIT has only a change set, so its first update creates it.
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {

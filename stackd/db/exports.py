@@ -52,7 +52,7 @@ async def check_free(
 ) -> None:
     """Raise Fault 400 if an export that the stack would drop is still imported.
 
-    Exports named in the last argument are not dropped.
+    Exports named in `remaining` are not dropped.
     """
     export_rows = await rows.filter_by(db, TABLE, stack_id=stack["id"])
     names = {export_row["name"] for export_row in export_rows} - (remaining or {}).keys()

@@ -37,14 +37,14 @@ STACK_ACTIONS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 # Failure reason for an interrupted action. It does not imply that the resource is unhealthy.
 INTERRUPTED = "it was broken off"
 ADOPT = "ADOPT"  # Takes over existing resources.
-# A stack that has only a change set, or a resource that has not been found yet.
+# Action of a stack that has only a change set, or of a resource not yet created or adopted.
 INIT = "INIT"
 REPLACED_EARLIER = (
     "past"  # Resource data key: the resource was replaced before the last update began.
 )
 # Resource data key: the resource was healthy when its deletion was rejected.
 UNTOUCHED = "untouched"
-# More keys in a resource's data.
+# Other resource data keys:
 REMOVED_BEFORE_UPDATE = "gone_before"  # A group's removed member names when the update began.
 RETIRED_DEPENDENCIES = (
     "former_needs"  # Dependencies that only a nested stack's retired resources have.
@@ -270,9 +270,9 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
 
 
 async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
-    """Interrupt the work in progress in a failed stack and its nested stacks.
+    """Mark the operations in progress in a failed stack and its nested stacks as failed.
 
-    The work resumes only with the next requested action.
+    The operations resume only with the next requested action.
     """
     at_it = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
     waiting = sa.select(RESOURCES.c.id).where(*at_it)

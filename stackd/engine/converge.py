@@ -205,7 +205,7 @@ class ConvergePass(ReconcilePass):
         return not cleanup.failure
 
     async def commit(self, db: Connection, row: Row) -> None:
-        """End the possibility of a rollback if removing `row` discards state."""
+        """Make the update final (no rollback) if deleting `row` discards state."""
         kind = resource_type_of(row["resolved_type"], row["name"])
         if isinstance(kind, Nested) or not kind.only_waits:
             await retirement.commit_update(db, self.stack)
@@ -567,5 +567,5 @@ class NestedCleanup(ConvergePass):
         return self._parent.survives_rollback(row)
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
-        del status, columns  # A cleanup concludes only by failing, and its parent reports that.
+        del status, columns  # Called only on failure, which the parent pass reports.
         self.failure = reason

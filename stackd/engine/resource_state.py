@@ -90,7 +90,7 @@ def is_deleting(row: Row) -> bool:
 def is_in_progress(row: Row | None, revision: int) -> bool:
     """Return True if a resource has an operation that must finish first.
 
-    A resource that only waits can be redirected immediately by a new revision.
+    A new revision need not wait for a resource whose type sets `only_waits`.
     """
     if row is None or row["status"] != IN_PROGRESS:
         return False

@@ -66,7 +66,7 @@ TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
 
 class ResourceUpdater:
-    """Starter of the action that brings each resource to its definition, during one pass."""
+    """Helper of one reconcile pass that starts the create, update or replacement of resources."""
 
     def __init__(self, reconcile: ReconcilePass, resource_rows: Iterable[Row]) -> None:
         self._pass = reconcile
@@ -340,8 +340,8 @@ class ResourceUpdater:
     ) -> None:
         """Update a resource in place, which may change only its row.
 
-        A non-empty `owed` overwrites its contents from a snapshot. A previously failed update is
-        retried.
+        If `owed` is a restore entry, the contents are overwritten from its snapshot. A previously
+        failed update is retried.
         """
         copied_columns = {
             "revision",

@@ -33,7 +33,7 @@ async def retire(db: Connection, resources: Iterable[Row]) -> None:
 
 
 async def health_problem(task: ResourceContext) -> str:
-    """Return why the resource of `task` cannot return to service, or "" if it can.
+    """Return why a resource cannot return to service, or "" if it can.
 
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
@@ -60,7 +60,7 @@ async def find_reusable(
     older ones.
 
     Args:
-        retired: Tasks for the retired resources with the requested name, oldest first.
+        retired: Contexts of the retired resources with the requested name, oldest first.
         requested: A resource row with the requested `resolved_type` and `properties`.
         restored: The entry for this resource in a snapshot that is being restored, or {}.
         exact: Whether to skip the resources that need an in-place update.

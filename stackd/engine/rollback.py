@@ -16,7 +16,7 @@ from stackd.resources.registry import is_broken
 async def restore_replaced(
     db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]
 ) -> None:
-    """Put back the predecessor of each resource for which `goes` returns True.
+    """Reinstate the predecessor of each resource for which `goes` returns True.
 
     `goes` receives the resource and the replaced ones of the same name. Nested stacks are included.
     """

@@ -276,7 +276,7 @@ class Instance(ResourceType):
                 await task.request("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
 
     async def _plan_interfaces(self, task: ResourceContext) -> None:
-        """Store the requested ports in `task.data`, reusing the attached ports that match."""
+        """Store the requested ports in the resource data, reusing the attached ports that match."""
         requested = _interfaces(task.properties) or await _default_interfaces(task)
         previous = _interfaces(task.row["properties"])
         supplied = {interface.get("NetworkInterfaceId") for interface in previous}

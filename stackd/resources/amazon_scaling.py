@@ -133,7 +133,7 @@ class Instances(AutoScalingGroup):
     attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
 
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
-        """Return the definition of new members, for `task.data`. Raises NotFound."""
+        """Return the resource data entry that defines new members. Raises NotFound."""
         definition = task.properties["resource"]
         properties = definition["properties"]
         member_type = _mapped_member_type(task)

@@ -37,7 +37,7 @@ class AmazonStack(Nested):
         return {"template": text}
 
     async def prepare(self, task: ResourceContext) -> None:
-        """Fetch the template into `task.data`."""
+        """Fetch the template into the resource data."""
         task.data |= await self.fetch(task)
 
     def timeout_min(self, task: ResourceContext) -> int | None:
@@ -45,7 +45,7 @@ class AmazonStack(Nested):
         return task.properties["TimeoutInMinutes"] or super().timeout_min(task)
 
     def nested_definition(self, task: ResourceContext) -> StackDefinition:
-        """Build the nested stack's definition, moving the template out of `task.data`."""
+        """Build the nested stack's definition, moving the template out of the resource data."""
         if "template" not in task.data:
             raise TemplateFault("its template is not available until the resource is created")
         template = load_document(task.data.pop("template"))

@@ -28,7 +28,7 @@ from stackd.template.resolver import UNKNOWN, has_unknown
 # Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
 # it in place in a way that is not implemented here.
 IN_PLACE, REPLACE, UNSUPPORTED = "in place", "replace", "unsupported"
-# Per task. Each list item may need a request, and all other writers wait meanwhile.
+# Per `ResourceContext`. Each list item may need a request, and other database writers must wait.
 REQUESTS_MAX = 1000
 
 
@@ -240,7 +240,7 @@ class ResourceType:
     # Only administrators may create and delete the resource.
     admin_only: ClassVar[bool] = False
     only_waits: ClassVar[bool] = (
-        False  # While not ready, the resource only waits, so an update interrupts no work.
+        False  # An unfinished operation is only a wait, so a new update may supersede it.
     )
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
     # Properties to apply again if the resource returns to service after `release_for_replacement`
@@ -310,10 +310,10 @@ class ResourceType:
         return False
 
     async def prepare(self, task: ResourceContext) -> None:
-        """Do slow work before `create`, outside any transaction, into `task.data`."""
+        """Do slow work before `create`, outside any transaction, filling the resource data."""
 
     async def fetch(self, task: ResourceContext) -> dict[str, Any]:
-        """Do slow work before an update or adoption, and return entries for `task.data`."""
+        """Do slow work before an update or adoption, and return new resource data entries."""
         del task
         return {}
 

@@ -24,7 +24,7 @@ from stackd.template.resolver import UNKNOWN
 
 ACTIONS = (stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.SUSPEND, stacks.RESUME)
 NO_SIGNAL = "NO_SIGNAL"
-# All except the last use this service's signal URL.
+# All except NO_SIGNAL use this service's signal URL.
 TRANSPORTS = ("CFN_SIGNAL", "TEMP_URL_SIGNAL", "HEAT_SIGNAL", NO_SIGNAL)
 SERVERS = "/compute/v2.1/servers"
 

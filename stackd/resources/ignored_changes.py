@@ -20,7 +20,7 @@ IN_EFFECT = "in_effect"
 
 
 def record(task: ResourceContext, kind: ResourceType, requested: Mapping[str, Any]) -> None:
-    """Store in `task.data` which values stay in effect after an in-place update to `requested`."""
+    """Store in the resource data which values stay in effect after an update to `requested`."""
     in_effect = dict(task.data.pop(IN_EFFECT, {}))
     ignored = kind.ignored(requested)
     for name in {*ignored, *in_effect}:

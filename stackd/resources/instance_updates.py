@@ -53,7 +53,7 @@ def _devices(volumes: Entries | None) -> dict[str, str | None]:
 
 
 def plan_volumes(task: ResourceContext) -> None:
-    """Store in `task.data` which volumes `sync_volumes` must attach and detach."""
+    """Store in the resource data which volumes `sync_volumes` must attach and detach."""
     requested = _devices(task.properties["Volumes"])
     unfinished = task.data.get(VOLUME_PLAN, {}).get("detach", ())
     previous = {*_devices(task.row["properties"]["Volumes"]), *unfinished}

@@ -1,7 +1,7 @@
 """Nested stack types: `OS::Heat::Stack`, template files and resource groups.
 
-A nested stack is a stack with an owner. The root stack's job processes it, so cancellation has one
-source and failure reasons form one tree.
+A nested stack has its parent in `owner_id`. The root stack's job processes all nested stacks.
+Cancelling the root stack therefore cancels them too, and their failure reasons reach the root.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, jso
 from stackd.template.yaql_client import Expressions
 
 GROUP_MAX = 1000
-SOURCES = "OS::sources"  # Internal property that identifies the files and environment.
+SOURCES = "OS::sources"  # Internal property: a digest of the files and environment.
 # Internal property with the data for `resource_facade` in the nested stack.
 FACADE = "OS::facade"
 # Internal property with the nested resources whose attributes the parent uses.
@@ -173,7 +173,7 @@ class Nested(ResourceType):
         return {SOURCES: None}
 
     async def plan(self, task: ResourceContext) -> None:
-        """Store update decisions in `task.data` before the definition is built.
+        """Store update decisions in the resource data before the definition is built.
 
         It must only read from the database, because previews also call it.
         """

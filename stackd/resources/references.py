@@ -83,7 +83,7 @@ class _Resolver:
 
 
 async def record(task: ResourceContext, kind: ResourceType) -> None:
-    """Store in `task.data` the IDs behind the names in `task.properties`.
+    """Store in the resource data the IDs behind the names in the properties.
 
     An earlier name stays recorded while the resource refers to its object, because a rollback
     requests that name again.

@@ -276,8 +276,8 @@ def plan_update(
 ) -> tuple[bool, dict[str, str]]:
     """Return whether a resource can be updated in place, and its property changes.
 
-    Both previews and updates call this. `live` holds the properties that have drifted. The last
-    argument is the resource's entry in a snapshot that is being restored.
+    Both previews and updates call this. `live` holds the properties that have drifted.
+    `restored` is the resource's entry in a snapshot that is being restored.
     """
     if row["physical_id"] is None or not is_same_type(row["resolved_type"], target):
         return False, {}

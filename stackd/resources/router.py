@@ -74,7 +74,7 @@ class Router(NeutronResource):
 
 
 class RouterInterface(NeutronResource):
-    """OS::Neutron::RouterInterface: a change to a router, not a separate object."""
+    """OS::Neutron::RouterInterface: the attachment of a subnet or port to a router."""
 
     path, singular = f"{BASE}/routers", "router"
     required_alternatives = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))

@@ -22,7 +22,7 @@ from stackd.template.resolver import UNKNOWN
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
 REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
 REBUILD_PRESERVE_EPHEMERAL = "REBUILD_PRESERVE_EPHEMERAL"
-# All map to Ringstack's own transport.
+# All are accepted, and all poll the server's signal URL.
 TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
 
 

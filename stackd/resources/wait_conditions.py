@@ -30,7 +30,7 @@ TRANSPORTS = (
     "TEMP_URL_SIGNAL",
     "HEAT_SIGNAL",
     "NO_SIGNAL",
-)  # All map to Ringstack's own transport.
+)  # All are accepted, and all use the signal URL.
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 

@@ -1,6 +1,6 @@
 """Table of stacks.
 
-- `action` and `status` have Heat's values. `revision` increases with each change of the definition.
+- `action` and `status` have Heat's values. `revision` increases with each requested operation.
 - `definition` is the template with its environment and files (`stackd.template.definition`).
   `previous_definition` is the definition before the last update, kept for rollback.
 - `started_us` is the start of the current or last operation.

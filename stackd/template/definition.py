@@ -80,7 +80,7 @@ class StackDefinition(msgspec.Struct, frozen=True):
         # For groups: delay between creating or updating a member and starting its dependents.
         0
     )
-    # Facade of the parent stack's resource that this stack implements.
+    # Values for `resource_facade`: settings of the parent resource that this stack implements.
     facade: dict[str, Any] = {}
     # Restore order, kept until the stack is complete. See `stackd.restore`.
     restoring: dict[str, Any] = {}
@@ -151,7 +151,7 @@ def build_definition(
 
 
 def _check_keys(value: Any) -> None:
-    """Raise TemplateFault for a key that JSON lacks. YAML reads a bare `on` as a boolean."""
+    """Raise TemplateFault for a non-JSON key. YAML reads a bare `on` as a boolean."""
     try:
         msgspec.json.encode(value)
     except TypeError:
@@ -260,8 +260,8 @@ def _without_expressions(expression: str, data: Any, path: str) -> Any:
 class ResolvedTemplate:
     """A validated template with parameter values: the scope of its functions.
 
-    `facts` holds the pseudo parameters, such as OS::stack_name. `unknown` names the parameters
-    whose values are not known yet. The constructor raises TemplateFault for an invalid template.
+    The constructor takes the pseudo parameters, such as OS::stack_name, and in `unknown` the names
+    of the parameters without a value yet. It raises TemplateFault for an invalid template.
     """
 
     def __init__(

@@ -144,7 +144,7 @@ def load_document(
     try:
         _check_text_limits(text, label)
         loader = _Loader if VERSION in text else _TagLoader
-        document = yaml.load(text, loader)  # noqa: S506 - both are safe ones
+        document = yaml.load(text, loader)  # noqa: S506 - both loaders are safe
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         detail = " ".join(str(error).split())
         raise TemplateFault(f"the {label} is neither YAML nor JSON: {detail[:300]}") from None

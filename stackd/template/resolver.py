@@ -16,7 +16,7 @@ from stackd.fault import TemplateFault
 from stackd.template.hot import did_you_mean
 
 RESULT_CHARS_MAX = 4 << 20  # Budget for the total size that resolution may generate.
-STEP_CHARS = 400  # Fixed cost added for each function result.
+STEP_CHARS = 400  # Fixed budget cost, in characters, of each function call.
 DECODED_CHARS = 4  # Decoding this many JSON characters costs as much as generating one.
 
 

@@ -24,7 +24,7 @@ CACHE_SIZE = 4
 class Structure:
     """The parsed template and its dependency graph, which callers must not modify.
 
-    `facts` names the pseudo parameters. The constructor raises TemplateFault for an invalid
+    The constructor takes the names of the pseudo parameters. It raises TemplateFault for an invalid
     template.
     """
 

@@ -51,7 +51,7 @@ class _Process:
     def _exchange(self, line: bytes) -> tuple[bytes, float]:
         if self._running is None:
             pipe = subprocess.PIPE
-            self._running = subprocess.Popen(  # noqa: S603 - our own
+            self._running = subprocess.Popen(  # noqa: S603 - fixed command
                 PROGRAM, stdin=pipe, stdout=pipe, env=ENVIRONMENT, cwd="/"
             )
         stdin, stdout = self._running.stdin, self._running.stdout

@@ -38,7 +38,7 @@ IFS = ("if", "Fn::If")
 
 
 def check_all(service: Service, stack: Row, design: ResolvedTemplate) -> None:
-    """Run `kinds.table.check` on a stack and all of its nested stacks.
+    """Validate the resources of a stack and of all its nested stacks.
 
     Raises:
         TemplateFault: A template is invalid.
@@ -52,7 +52,7 @@ def validate(
     """Validate nested stacks only to the depth that Heat's validation does.
 
     Each referenced file must be a template that declares the parameters passed to it. The result
-    and errors are those of `kinds.table.check`.
+    and errors are those of `registry.check`.
     """
     ignored_errors = check(design, borne)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))

@@ -261,7 +261,7 @@ class Conductor:
 
 
 async def conduct(conductor: Conductor, every_s: float, changed: Changed) -> None:
-    """Call `step` every `every_s` seconds forever, reporting progress to `changed`."""
+    """Call `step` every `every_s` seconds forever, reporting progress to the callback."""
     while True:
         try:
             changed(await conductor.step())

@@ -164,7 +164,8 @@ async def heal(
 class Agent:
     """The long-running repair agent for one node's devices.
 
-    `pace` may be changed while it runs. Repair is idempotent, so any number of agents may run.
+    Its throttle may be changed while it runs. Repair is idempotent, so any number of agents may
+    run.
     """
 
     def __init__(self, cluster: Cluster, store: ClusterStore, node: str) -> None:

@@ -4,7 +4,7 @@
 elsewhere is copied from the nearest holder. A fragment that exists nowhere is rebuilt from k
 others, and the same reads rebuild all other missing fragments of its stripe.
 
-`Give` drops each piece from a non-primary device once its primaries hold a valid copy.
+`Release` drops each piece from a non-primary device once its primaries hold a valid copy.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class BlobRepair:
     async def _to_fill(
         self, fills: Sequence[Fill], later: list[_Missing]
     ) -> AsyncIterator[_Missing]:
-        """Yield pieces to restore, deferring to `later` those another agent rebuilds."""
+        """Yield pieces to restore, deferring those that another agent rebuilds."""
         for fill in fills:
             try:
                 missing = await self._missing(fill)

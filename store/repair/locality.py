@@ -16,7 +16,7 @@ class Locality:
         }
 
     def order(self, home: Target, others: Iterable[Target]) -> list[Target]:
-        """Sort devices: connected first, then by distance from `home`, then by ID."""
+        """Sort devices: connected first, then by distance from the given device, then by ID."""
         return sorted(
             others,
             key=lambda target: (not target.bulk.up, self._distance(home, target), target.device),

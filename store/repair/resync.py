@@ -78,7 +78,7 @@ async def doubts_of(targets: Iterable[Target]) -> dict[int, int]:
 
 
 class Relearning(CatchUp):
-    """Catch-up of a device in doubt from all replicas that it decides with.
+    """Catch-up of a device in doubt from the other replicas of each of its partitions.
 
     `doubts` is the result of `doubts_of` for all responding devices.
     """

@@ -71,7 +71,7 @@ async def _orphans(cluster: Cluster, node: str) -> None:
 
 
 async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
-    """Run one pass while a device is nearly full, then rest in proportion.
+    """Run one pass while a device is nearly full, then pause in proportion to its duration.
 
     Only a pass can free blobs that a copy has shared, or that a killed proxy had queued for
     deletion. Running uploads and downloads use blobs that no record references. Proxies touch those

@@ -247,7 +247,7 @@ class Orphans:
     # -- Marking ----------------------------------------------------------------------------------
 
     async def _exclude_referenced(self, old: dict[bytes, _Candidate]) -> None:
-        """Remove from `old` every blob that a record references.
+        """Remove from the candidates every blob that a record references.
 
         Raises:
             Corrupt: A record cannot be decoded.

@@ -68,7 +68,7 @@ class Line(NearLink):
 
 
 class AgentSite(ComputeHarness):
-    """A harness in which time advances only during `wait` and `settle`."""
+    """A harness in which time advances only during `wait` and `run_until_idle`."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, hosts=0)

@@ -67,7 +67,7 @@ def check_page(text: str) -> None:
     assert page.xpath("//@*[starts-with(name(), 'on')] | //script[not(@src)] | //@style") == []
     ids = page.xpath("//@id")
     assert len(ids) == len(set(ids))
-    # The style sheet supports at most nine.
+    # The style sheet supports at most nine commands in one box.
     assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []
     if page.xpath("//nav") and page.xpath("//main//form[@method='post']"):
         asks_again = page.xpath(

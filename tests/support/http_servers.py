@@ -28,7 +28,7 @@ def each_server(request: pytest.FixtureRequest) -> Iterator[type[Listener]]:
 def is_engine() -> bool:
     """Return True if the object server's engine is under test.
 
-    It accepts any number of pipelined requests and has a distinct status for each limit.
+    The engine accepts any number of pipelined requests and has a distinct status for each limit.
     """
     return _tried[-1] is HttpServer
 

@@ -43,7 +43,7 @@ PROJECT = re.compile(r"[0-9a-f]{32}")
 def state_of(image: dict[str, Any]) -> State:
     """Return an image's display state."""
     if image["status"] == "queued" and image.get("os_glance_import_task"):
-        return STATES["importing"]  # The import is waiting for its turn.
+        return STATES["importing"]  # The import job is queued.
     if image["status"] == "queued" and image.get("os_glance_failed_import"):
         return State("Failed", "bad")
     return STATES.get(image["status"]) or State(str(image["status"]).capitalize(), "bad")
@@ -143,7 +143,7 @@ async def upload_file(visit: PageRequest) -> Response:
 
 
 async def image(visit: PageRequest, message: str = "") -> Response:
-    """Render an image's import progress, or its users and members once it is ready."""
+    """Render an image's import progress, or its dependents and members once it is ready."""
     image_id = quote(visit.path_params["image"], safe="")
     image_info = await _call_api(visit, "GET", f"/{image_id}")
     state, tasks, members, users = state_of(image_info), [], [], {}

@@ -38,7 +38,7 @@ ACTIONS: dict[str, Any] = {
 
 
 class State(NamedTuple):
-    """Display form of a state: label and icon. `is_transient` marks a transitional state."""
+    """Display form of a state: label and severity. `is_transient` marks a transitional state."""
 
     label: str
     severity: str = ""

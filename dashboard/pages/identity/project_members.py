@@ -41,7 +41,7 @@ class Grant(NamedTuple):
 
 
 def grants_of(assignments: list[dict[str, Any]]) -> list[Grant]:
-    """Convert role assignments to Grants, sorted by holder and scope."""
+    """Convert role assignments to Grants, sorted by assignee and scope."""
     grants = []
     for assignment in assignments:
         kind = "user" if "user" in assignment else "group"

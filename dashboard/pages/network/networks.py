@@ -1,4 +1,4 @@
-"""Networks page: creates a network, its subnet and a router link in one step."""
+"""Networks page: creates a network, its subnet and a router interface in one step."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
     intended, so contradictory fields are rejected.
 
     Args:
-        form: The values of FIELDS. `kind` is a key of KINDS, or anything else for a custom rule.
+        form: The values of FIELDS. `kind` is a key of `KINDS`, or else means a custom rule.
             `source` is "group" for the group's own servers; otherwise `range` is the source CIDR.
             An empty `range` means any IPv4 address.
         group_id: The security group that receives the rule.

@@ -265,7 +265,7 @@ async def _preview(
         reply = await Bucket(visit, account, bucket).request("GET", name, headers=range_header)
     except Refused:
         return None
-    # The rest of the page is most needed when the data is unreadable.
+    # Still render the page, whose details help to diagnose unreadable data.
     except Unavailable as error:
         return Preview("p", f"Could not load the preview: {error.message}")
     return Preview(element, reply.body.decode(errors="replace"), size > BEGINNING_BYTES)

@@ -129,7 +129,7 @@ def with_statement(policy: str, statement: dict[str, Any]) -> str:
 
 
 def without_statement(policy: str, mark: str) -> str:
-    """Return the policy without the marked statement, or "" if none would remain."""
+    """Return the policy without the statement whose hash is `mark`, or "" if none remain."""
     left = [statement for statement in statements(policy) if mark_of(statement) != mark]
     return _policy_json({**json.loads(policy), "Statement": left}) if left else ""
 

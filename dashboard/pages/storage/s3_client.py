@@ -110,7 +110,7 @@ async def account_of(visit: PageRequest) -> Account:
 
 
 def _no_key(session: Session) -> str:
-    """Return the error message for readers, which may use a key but not create one."""
+    """Return the error message for the reader role, which may use a key but not create one."""
     return (
         "This page requires an S3 access key, which you cannot create. An administrator "
         "can create one: "
